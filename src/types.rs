@@ -92,6 +92,11 @@ impl TopicPartition {
         &self.topic
     }
 
+    /// Returns the topic's name without copying it.
+    pub(crate) fn shared_topic(&self) -> Arc<str> {
+        Arc::clone(&self.topic)
+    }
+
     /// Returns the partition's number within its topic.
     pub fn partition(&self) -> i32 {
         self.partition

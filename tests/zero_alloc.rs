@@ -488,6 +488,42 @@ fn send_and_wait_allocates_a_bounded_amount_per_batch() {
     assert!(allocated.times <= 20, "{allocated:?} for 1000 records of one batch");
 }
 
+#[test]
+fn durable_commit_allocates_at_most_five_times() {
+    const COMMITS: usize = 200;
+    let outcome = Simulation { time_slice: u32::MAX, ..Simulation::new(0) }.run(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 16, TopicConfig::new()).unwrap();
+        let config = || ProducerConfig::new().linger(Duration::from_secs(3600));
+        let [plain, transactional] = [config(), config().transactional_id("id")].map(|it| broker.producer(it).unwrap());
+        transactional.init_transactions().unwrap();
+        let group = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap().group_metadata().unwrap();
+        let offsets = [(TopicPartition::new("t", 0), 1.into())];
+        let record = |partition: i32| ProducerRecord::new("t", &VALUE).partition(partition);
+        let mut acks = Vec::with_capacity(100);
+        let mut send_and_wait = |count: i32| {
+            acks.extend((0..count).map(|number| plain.send(record(number % 16)).unwrap()));
+            acks.drain(..).for_each(|ack| _ = ack.wait().unwrap());
+        };
+        let check = |name: &str, whole_allocations: usize, commit: &mut dyn FnMut()| {
+            (0..COMMITS).for_each(|_| commit());
+            let allocated = allocated_by(|| (0..COMMITS).for_each(|_| commit()));
+            // The fraction is for the indexes and maps that grow now and then.
+            assert!(allocated.times / COMMITS <= whole_allocations, "{name}: {allocated:?} for {COMMITS} commits");
+        };
+        check("one record", 1, &mut || send_and_wait(1));
+        check("100 records in 16 partitions", 2, &mut || send_and_wait(100));
+        check("a transaction of 9 records and an offset", 5, &mut || {
+            transactional.begin_transaction().unwrap();
+            (0..9).for_each(|number| transactional.send(record(number % 3)).unwrap().detach());
+            transactional.send_offsets_to_transaction(&offsets, &group).unwrap();
+            transactional.commit_transaction().unwrap();
+        });
+    });
+    assert_eq!(outcome.failure, None);
+}
+
 /// Small batches must not inherit the buffers of large records. With many partitions, that would far exceed
 /// `buffer.memory`.
 #[test]

@@ -1,4 +1,4 @@
-//! The hot paths whose instructions are counted, with records of 100 bytes in mode `os`.
+//! The hot paths whose instructions are counted, with records of 100 bytes in mode `os`, except for the transaction.
 //!
 //! No batch is sent by the linger timer, because its record count would then depend on timing.
 
@@ -30,7 +30,7 @@ pub(crate) struct HotPath {
     pub(crate) prepare: fn(&BenchBroker) -> Operation<'_>,
 }
 
-pub(crate) const PATHS: [HotPath; 12] = [
+pub(crate) const PATHS: [HotPath; 13] = [
     HotPath { name: "send-wait", operations: 2_000, prepare: send_wait },
     HotPath { name: "send-streamed", operations: 20_000, prepare: send_streamed },
     HotPath { name: "send-all-100-wait", operations: 10_000, prepare: send_all_wait },
@@ -40,6 +40,7 @@ pub(crate) const PATHS: [HotPath; 12] = [
     HotPath { name: "point-read-streamed", operations: 500, prepare: |store| point_read(store.streamed()) },
     HotPath { name: "point-read-single", operations: 2_000, prepare: |store| point_read(store.single()) },
     HotPath { name: "commit-async", operations: 2_000, prepare: commit_async },
+    HotPath { name: "transaction", operations: 300, prepare: transaction },
     HotPath { name: "queue-push", operations: JOBS, prepare: queue_push },
     HotPath { name: "queue-push-with-id", operations: JOBS, prepare: queue_push_with_id },
     HotPath { name: "queue-take-accept", operations: JOBS, prepare: queue_take_accept },
@@ -143,6 +144,25 @@ fn commit_async(store: &BenchBroker) -> Operation<'_> {
     Box::new(move || {
         offset += 1;
         drop(consumer.commit_async_offsets(&[(partition.clone(), offset.into())]));
+        1
+    })
+}
+
+/// Durably commits nine records in three partitions, and an offset.
+fn transaction(store: &BenchBroker) -> Operation<'_> {
+    store.broker.create_topic("out", 3, TopicConfig::new()).unwrap();
+    let config = ProducerConfig::new().transactional_id("id").linger(Duration::from_secs(3600));
+    let producer = store.broker.producer(config).unwrap();
+    producer.init_transactions().unwrap();
+    let group = store.broker.consumer(ConsumerConfig::new().group_id("g")).unwrap().group_metadata().unwrap();
+    let offsets = [(TopicPartition::new(TOPIC, 0), 0.into())];
+    Box::new(move || {
+        producer.begin_transaction().unwrap();
+        for number in 0..9 {
+            producer.send(ProducerRecord::new("out", &VALUE).partition(number % 3)).unwrap().detach();
+        }
+        producer.send_offsets_to_transaction(&offsets, &group).unwrap();
+        producer.commit_transaction().unwrap();
         1
     })
 }

@@ -15,3 +15,6 @@ pub(crate) use hash::*;
 pub(crate) use sort::SharedSort;
 pub(crate) use sorted_map::SortedMap;
 pub(crate) use sorted_set::SortedSet;
+
+/// A temporary list with an item for each partition of a commit. It allocates only for more than 16.
+pub(crate) type ShortVec<T> = smallvec::SmallVec<[T; 16]>;

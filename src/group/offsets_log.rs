@@ -8,11 +8,11 @@ use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::cap::Cap;
 use crate::clock::Clock;
-use crate::collections::{HashSet, SharedSort, SortedMap};
+use crate::collections::{HashSet, SharedSort, ShortVec, SortedMap};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched};
-use crate::record::{BatchBuilder, Compression, ProducerIdAndEpoch, Record};
+use crate::record::{Compression, ProducerIdAndEpoch, Record, ScratchBatch};
 use crate::sync::Arc;
 use crate::topic::{
     self, ALL_PARTITIONS, Availability, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topics, partition_for_group,
@@ -29,9 +29,6 @@ pub(super) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 /// The size at which a list of records is split into another batch: half of the default maximum batch size.
 const BATCH_SPLIT_THRESHOLD_BYTES: Cap<usize> = Cap::new(512 << 10, 256);
-
-/// The initial buffer capacity for a key or a value, which is enough for most offset commits.
-const TYPICAL_OFFSET_COMMIT_BYTES: usize = 128;
 
 /// The writer and reader of the group records in `__consumer_offsets`.
 #[derive(Debug)]
@@ -173,8 +170,8 @@ impl OffsetsLog {
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
-    ) -> (Vec<Offset>, Result<()>) {
-        let mut offsets = Vec::with_capacity(records.len());
+    ) -> (ShortVec<Offset>, Result<()>) {
+        let mut offsets = ShortVec::with_capacity(records.len());
         let mut left = records;
         while !left.is_empty() {
             let mut bytes = 0;
@@ -183,7 +180,8 @@ impl OffsetsLog {
                 bytes <= BATCH_SPLIT_THRESHOLD_BYTES.get()
             };
             let (batch, rest) = left.split_at(left.iter().take_while(fits).count().max(1));
-            match self.append_batch(producer, partition, batch, synced_by_caller) {
+            match ScratchBatch::with(|scratch| self.append_batch(scratch, producer, partition, batch, synced_by_caller))
+            {
                 Ok(appended) => offsets.extend(appended.base_offset..appended.end_offset),
                 Err(error) => return (offsets, Err(error)),
             }
@@ -194,6 +192,7 @@ impl OffsetsLog {
 
     fn append_batch(
         &self,
+        ScratchBatch { builder: batch, key, value }: &mut ScratchBatch,
         producer: Option<ProducerIdAndEpoch>,
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
@@ -201,17 +200,14 @@ impl OffsetsLog {
     ) -> Result<AppendInfo> {
         partition.log()?.check_not_failed()?;
         let now = self.clock.now();
-        let mut batch = BatchBuilder::new();
         batch.reserve(records.iter().map(CoordinatorRecord::max_encoded_len).sum());
-        let (mut key, mut value) =
-            (Vec::with_capacity(TYPICAL_OFFSET_COMMIT_BYTES), Vec::with_capacity(TYPICAL_OFFSET_COMMIT_BYTES));
         for record in records {
             key.clear();
             value.clear();
-            let has_value = record.encode(&mut key, &mut value).map_err(|unwritable| {
+            let has_value = record.encode(key, value).map_err(|unwritable| {
                 Error::illegal_argument(format!("cannot encode the group's record: {unwritable}"))
             })?;
-            batch.push(now, Some(&key), has_value.then_some(value.as_slice()), std::iter::empty());
+            batch.push(now, Some(key), has_value.then_some(value.as_slice()), std::iter::empty());
         }
         if let Some(producer) = producer {
             batch.set_producer(producer.id, producer.epoch, 0); // the base sequence is always 0, as in Kafka

@@ -4,13 +4,15 @@
 //! aborted transactions. The order in which the transactions commit does not matter. Replay and compaction follow the
 //! same rule.
 
+use smallvec::SmallVec;
+
 use super::record::CoordinatorRecord;
 use crate::collections::{FastState, HashMap};
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
 /// The commit records for one group and partition in log order, each with the producer that wrote it.
-type PendingRecords = Vec<(ProducerIdAndEpoch, CoordinatorRecord)>;
+type PendingRecords = SmallVec<[(ProducerIdAndEpoch, CoordinatorRecord); 1]>;
 
 /// The offset commits of open transactions, by group and then by partition. No inner map or list is empty.
 #[derive(Debug, Default)]
@@ -41,8 +43,8 @@ impl PendingTxnOffsets {
     }
 
     /// Ends a producer's transaction. Returns the records that take effect, which is none for an abort.
-    pub(super) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) -> Vec<CoordinatorRecord> {
-        let mut effective = Vec::new();
+    pub(super) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) -> SmallVec<[CoordinatorRecord; 1]> {
+        let mut effective = SmallVec::new();
         let mut end = |records: &mut PendingRecords| {
             match records.iter().position(|(producer, _)| producer.id == producer_id) {
                 Some(index) if is_commit => {

@@ -70,6 +70,7 @@ mod header;
 mod malformed;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod record;
+mod scratch;
 mod stamp;
 mod stream;
 mod validate;
@@ -91,6 +92,7 @@ pub(crate) use header::{BatchHeader, Compression, HEADER_LEN, add_to_sequence};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};
+pub(crate) use scratch::ScratchBatch;
 pub(crate) use stamp::BatchStamp;
 pub(crate) use stream::{DECOMPRESS_CHUNK_LEN, RecordStream};
 pub(crate) use validate::{BatchRejection, ValidationRules, validate};

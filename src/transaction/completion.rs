@@ -8,7 +8,7 @@ use super::record::TransactionMetadata;
 use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoing, PrepareAbort, PrepareCommit};
 use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch};
+use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch, ScratchBatch};
 use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -245,23 +245,31 @@ pub(super) fn append_marker(
     producer: ProducerIdAndEpoch,
     is_commit: bool,
 ) -> Result<Offset> {
-    let mut marker = Marker::new(producer, is_commit, partition.clock().now());
-    Ok(partition.append(marker.batch()?, Durability::Fsync, true)?.end_offset)
+    Marker::with(producer, is_commit, partition.clock().now(), |marker| {
+        Ok(partition.append(marker.batch()?, Durability::Fsync, true)?.end_offset)
+    })
 }
 
 /// A commit or abort marker, which can be appended to several partitions.
-pub(super) struct Marker(BatchBuilder);
+pub(super) struct Marker<'a>(&'a mut BatchBuilder);
 
-impl Marker {
-    pub(super) fn new(producer: ProducerIdAndEpoch, is_commit: bool, now: Timestamp) -> Self {
+impl Marker<'_> {
+    /// Builds a marker, and passes it to `append`.
+    pub(super) fn with<T>(
+        producer: ProducerIdAndEpoch,
+        is_commit: bool,
+        now: Timestamp,
+        append: impl FnOnce(&mut Marker<'_>) -> T,
+    ) -> T {
         let key = if is_commit { ControlType::Commit } else { ControlType::Abort }.to_key();
         let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
-        let mut batch = BatchBuilder::new();
-        batch.set_producer(producer.id, producer.epoch, -1);
-        batch.set_transactional(true);
-        batch.set_control(true);
-        batch.push(now, Some(&key), Some(&value), std::iter::empty());
-        Marker(batch)
+        ScratchBatch::with(|ScratchBatch { builder, .. }| {
+            builder.set_producer(producer.id, producer.epoch, -1);
+            builder.set_transactional(true);
+            builder.set_control(true);
+            builder.push(now, Some(&key), Some(&value), std::iter::empty());
+            append(&mut Marker(builder))
+        })
     }
 
     /// Returns the batch for one append. Each call writes its header again, because an append changes that.

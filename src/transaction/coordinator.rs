@@ -7,7 +7,7 @@ use super::entry::{TransactionEntry, TransactionEntryState};
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
-use crate::collections::{FastState, HashMap};
+use crate::collections::{FastState, HashMap, ShortVec};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;
@@ -139,7 +139,7 @@ impl TransactionCoordinator {
             }
         };
         // A producer adds its partitions one by one, so a copy of the metadata for each would take quadratic time.
-        let added: Vec<_> =
+        let added: ShortVec<_> =
             partitions.iter().filter(|name| guard.metadata.partitions.insert((*name).clone())).collect();
         let mut stored = state_log::check_record_size(&entry.state_log_partition, &entry.id, &guard.metadata);
         match stored {

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::time::Instant;
 
 use super::record::{TransactionMetadata, TransactionState};
+use super::record_ends::RecordEnds;
 use super::state_log;
+use crate::collections::ShortVec;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -32,6 +34,8 @@ pub(super) struct TransactionEntryState {
     pub(super) acks_since_last_state_record: usize,
     /// Whether the id's latest state record is that of a staged commit which has succeeded.
     pub(super) is_last_state_record_staged: bool,
+    /// An empty list, whose allocation the next staged commit uses.
+    pub(super) spare_ends: RecordEnds,
     /// The offset after the id's latest state record.
     last_state_record_end_offset: Offset,
     is_exclusive_operation_running: bool,
@@ -43,7 +47,7 @@ pub(super) struct TransactionEntryState {
 pub(super) struct ExclusiveOperation<'a> {
     entry: &'a TransactionEntry,
     /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.
-    partitions_to_wake: RefCell<Vec<Arc<Partition>>>,
+    partitions_to_wake: RefCell<ShortVec<Arc<Partition>>>,
 }
 
 impl TransactionEntryState {
@@ -60,6 +64,7 @@ impl TransactionEntry {
             forced_end_deadline: None,
             acks_since_last_state_record: 0,
             is_last_state_record_staged: false,
+            spare_ends: RecordEnds::default(),
             last_state_record_end_offset,
             is_exclusive_operation_running: false,
         });
@@ -143,6 +148,18 @@ impl TransactionEntry {
         state.last_state_record_end_offset = state_log::append(&self.state_log_partition, &self.id, value)?;
         (state.acks_since_last_state_record, state.is_last_state_record_staged) = (0, false);
         Ok(changed)
+    }
+
+    /// Appends the record of a staged commit that depends on `ends`. Unlike [`append`](Self::append), it does not copy the metadata.
+    pub(super) fn append_staged(&self, state: &mut TransactionEntryState, ends: &mut RecordEnds) -> Result<()> {
+        let metadata = &mut state.metadata;
+        metadata.update_time = self.state_log_partition.clock().now();
+        std::mem::swap(&mut metadata.staged_ends, ends);
+        let appended = state_log::append(&self.state_log_partition, &self.id, Some(metadata));
+        std::mem::swap(&mut metadata.staged_ends, ends);
+        state.last_state_record_end_offset = appended?;
+        (state.acks_since_last_state_record, state.is_last_state_record_staged) = (0, false);
+        Ok(())
     }
 
     /// Syncs the id's state records. The caller must not hold a lock.

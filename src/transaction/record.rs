@@ -11,7 +11,7 @@
 
 use super::acknowledged::AcknowledgedRanges;
 use super::record_ends::RecordEnds;
-use crate::collections::SortedSet;
+use crate::collections::{ShortVec, SortedSet};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::record::ProducerIdAndEpoch;
 use crate::types::{Timestamp, TopicPartition};
@@ -90,6 +90,7 @@ impl TransactionMetadata {
     }
 
     /// Returns the transaction's partition numbers, grouped by topic.
+    #[cfg(feature = "server")]
     pub(crate) fn topics(&self) -> Vec<(&str, Vec<i32>)> {
         let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
         for name in &self.partitions {
@@ -102,8 +103,15 @@ impl TransactionMetadata {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, TooLong> {
-        let (mut value, topics) = (Vec::with_capacity(128 + 4 * self.partitions.len()), self.topics());
-        let mut writer = Writer::new(&mut value, Encoding::Classic);
+        let mut value = Vec::new();
+        self.encode_to(&mut value).map(|()| value)
+    }
+
+    /// Appends the record value to `value`.
+    pub(super) fn encode_to(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
+        let names: ShortVec<_> = self.partitions.iter().collect();
+        let topics = || names.chunk_by(|a, b| a.topic() == b.topic());
+        let mut writer = Writer::new(value, Encoding::Classic);
         writer.i16(0);
         writer.i64(self.producer.id);
         writer.i16(self.producer.epoch);
@@ -111,15 +119,16 @@ impl TransactionMetadata {
         writer.i8(self.state as i8);
         match self.state {
             TransactionState::Empty => writer.i32(-1),
-            _ => writer.array_count(topics.len())?,
+            _ => writer.array_count(topics().count())?,
         }
-        for (topic, numbers) in topics {
-            writer.string(topic)?;
-            writer.i32_array(&numbers)?;
+        for partitions in topics() {
+            writer.string(partitions.first().map_or("", |first| first.topic()))?;
+            writer.array_count(partitions.len())?;
+            partitions.iter().for_each(|name| writer.i32(name.partition()));
         }
         writer.i64(self.update_time);
         writer.i64(self.start_time);
-        Ok(value)
+        Ok(())
     }
 
     /// Decodes a record value. Returns `None` for an unknown version or state.
@@ -160,11 +169,10 @@ pub(super) fn decode_previous_producer(header: &[u8]) -> Option<ProducerIdAndEpo
     Some(ProducerIdAndEpoch { id: reader.i64().ok()?, epoch: reader.i16().ok()? })
 }
 
-pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {
-    let mut key = Vec::with_capacity(4 + id.len());
+/// Appends the record key of the transactional id `id` to `key`.
+pub(super) fn encode_key(id: &str, key: &mut Vec<u8>) -> Result<(), TooLong> {
     key.extend([0, 0]);
-    Writer::new(&mut key, Encoding::Classic).string(id)?;
-    Ok(key)
+    Writer::new(key, Encoding::Classic).string(id)
 }
 
 /// Decodes the transactional id from a record key. Returns `None` for other record types, which replay skips.
@@ -185,7 +193,9 @@ mod tests {
         let mut states = SortedSet::new();
         for (_, batch) in Batches::new(&bytes).map(Result::unwrap) {
             for record in RecordIter::new(batch, batch.records_bytes()) {
-                assert_eq!(record.key().unwrap(), encode_key("fixture").unwrap());
+                let mut key = Vec::new();
+                encode_key("fixture", &mut key).unwrap();
+                assert_eq!(record.key().unwrap(), key);
                 let metadata = TransactionMetadata::decode(record.value().unwrap()).unwrap().unwrap();
                 assert_eq!(metadata.timeout_ms, 60_000);
                 states.insert((metadata.state as i8, metadata.partitions.is_empty()));

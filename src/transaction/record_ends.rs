@@ -67,10 +67,10 @@ impl RecordEnds {
         self.0.binary_search_by(|(listed, _)| listed.cmp(name))
     }
 
-    /// Adds the ends of a later transaction. They replace earlier ones, because a log that has the later records also has
+    /// Moves the ends of a later transaction here. They replace earlier ones, because a log that has the later records also has
     /// the earlier marker.
-    pub(super) fn extend(&mut self, later: RecordEnds) {
-        later.0.into_iter().for_each(|(name, end)| self.set(name, end));
+    pub(super) fn append(&mut self, later: &mut RecordEnds) {
+        later.0.drain(..).for_each(|(name, end)| self.set(name, end));
     }
 
     /// Records that the commit marker in the partition `name` ends at `marker_end`.
@@ -129,13 +129,12 @@ impl RecordEnds {
         evidence.into_iter().try_for_each(|found| found.map(drop)).map(|()| true)
     }
 
-    /// Encodes the list as the value of a record header. Returns `None` for an empty list.
-    pub(super) fn encode(&self) -> std::result::Result<Option<Vec<u8>>, TooLong> {
+    /// Appends the list to `header` as the value of a record header. Appends nothing for an empty list.
+    pub(super) fn encode(&self, header: &mut Vec<u8>) -> std::result::Result<(), TooLong> {
         if self.0.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
-        let mut header = Vec::with_capacity(self.0.len() * 64);
-        let mut writer = Writer::new(&mut header, Encoding::Classic);
+        let mut writer = Writer::new(header, Encoding::Classic);
         writer.array_count(self.0.len())?;
         for (name, end) in &self.0 {
             writer.string(name.topic())?;
@@ -143,7 +142,7 @@ impl RecordEnds {
             writer.uuid(end.topic_id);
             writer.i64(end.offset);
         }
-        Ok(Some(header))
+        Ok(())
     }
 
     pub(super) fn decode(header: &[u8]) -> std::result::Result<Self, Malformed> {
@@ -202,9 +201,10 @@ mod tests {
     fn record_ends_round_trip_through_a_record_header() {
         let end = RecordEnd { topic_id: Uuid::from_u128(7), offset: 9, marker_end: None };
         let ends = RecordEnds([0, 2].map(|number| (TopicPartition::new("t", number), end)).into());
-        let header = ends.encode().unwrap().unwrap();
+        let mut header = Vec::new();
+        RecordEnds::default().encode(&mut header).unwrap();
+        ends.encode(&mut header).unwrap();
         assert_eq!(RecordEnds::decode(&header), Ok(ends));
         assert!(RecordEnds::decode(&header[..header.len() - 1]).is_err());
-        assert_eq!(RecordEnds::default().encode().unwrap(), None);
     }
 }

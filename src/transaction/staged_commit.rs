@@ -32,7 +32,7 @@ use super::record::TransactionState::{CompleteCommit, PrepareCommit};
 use super::record_ends::RecordEnds;
 use super::state_log;
 use crate::cap::Cap;
-use crate::collections::SortedSet;
+use crate::collections::{ShortVec, SortedSet};
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -46,7 +46,7 @@ const MAX_LISTED_PARTITIONS: Cap<usize> = Cap::new(1024, 3);
 pub(super) struct StagedCommit {
     ends: RecordEnds,
     /// The offset to which each partition of the transaction must be synced, followed by that of the state log.
-    sync_targets: Vec<(Arc<Partition>, Offset)>,
+    sync_targets: ShortVec<(Arc<Partition>, Offset)>,
 }
 
 impl TransactionCoordinator {
@@ -56,23 +56,25 @@ impl TransactionCoordinator {
     /// If a marker cannot be appended, the transaction is left in the state `PrepareCommit`. After an error it is still
     /// `Ongoing` and can be aborted, but a crash before that may commit it.
     pub(super) fn try_staged_commit(&self, operation: &ExclusiveOperation<'_>) -> Result<bool> {
-        let Some(StagedCommit { ends, mut sync_targets }) = self.stage(operation)? else { return Ok(false) };
+        let Some(StagedCommit { mut ends, mut sync_targets }) = self.stage(operation)? else { return Ok(false) };
         self.sync_targets(operation, &sync_targets).into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
         sync_targets.pop();
 
         let mut guard = operation.lock();
         guard.is_last_state_record_staged = true;
+        guard.metadata.committed_ends.append(&mut ends);
+        guard.spare_ends = ends;
         let (metadata, now) = (&mut guard.metadata, self.clock.now());
         (metadata.state, metadata.update_time) = (PrepareCommit, now);
-        metadata.committed_ends.extend(ends);
         let (producer, had_offsets) = (metadata.producer, has_offsets(&metadata.partitions));
-        let mut marker = Marker::new(producer, true, now);
-        for (partition, _) in &sync_targets {
-            if let Ok(marker_end) = publish_commit_marker(partition, &mut marker, now) {
-                metadata.committed_ends.set_marker_end(partition.name(), marker_end);
-                metadata.partitions.remove(partition.name());
+        Marker::with(producer, true, now, |marker| {
+            for (partition, _) in &sync_targets {
+                if let Ok(marker_end) = publish_commit_marker(partition, marker, now) {
+                    metadata.committed_ends.set_marker_end(partition.name(), marker_end);
+                    metadata.partitions.remove(partition.name());
+                }
             }
-        }
+        });
         if let Some(groups) = self.groups.get().filter(|_| had_offsets && !has_offsets(&metadata.partitions)) {
             groups.end_transaction(producer.id, true);
         }
@@ -95,7 +97,8 @@ impl TransactionCoordinator {
         {
             return Ok(None);
         }
-        let (mut ends, mut sync_targets) = (RecordEnds::default(), Vec::with_capacity(metadata.partitions.len() + 1));
+        let (mut ends, mut sync_targets) = (std::mem::take(&mut guard.spare_ends), ShortVec::new());
+        let metadata = &guard.metadata;
         for name in &metadata.partitions {
             let Ok(partition) = self.topics.partition(name) else { return Ok(None) };
             let log = partition.log().ok().filter(|log| log.check_not_failed().is_ok());
@@ -109,7 +112,7 @@ impl TransactionCoordinator {
             return Ok(None);
         }
         let mut guard = operation.lock();
-        let ends = operation.append(&mut guard, |metadata| metadata.staged_ends = ends)?.staged_ends;
+        operation.append_staged(&mut guard, &mut ends)?;
         sync_targets.push((Arc::clone(&operation.state_log_partition), guard.last_state_record_end_offset()));
         Ok(Some(StagedCommit { ends, sync_targets }))
     }
@@ -122,7 +125,7 @@ impl TransactionCoordinator {
     /// The error of a partition without which the commit cannot be decided.
     pub(super) fn recover_staged_commit(&self, operation: &ExclusiveOperation<'_>) -> Result<()> {
         let guard = operation.lock();
-        let (producer, staged) = (guard.metadata.producer, guard.metadata.staged_ends.clone());
+        let (producer, mut staged) = (guard.metadata.producer, guard.metadata.staged_ends.clone());
         drop(guard);
         if staged.is_empty() {
             return Ok(());
@@ -134,7 +137,7 @@ impl TransactionCoordinator {
         if let Ok(is_committed) = is_committed {
             metadata.staged_ends = RecordEnds::default();
             if is_committed {
-                metadata.committed_ends.extend(staged);
+                metadata.committed_ends.append(&mut staged);
             }
         }
         let committed = &metadata.committed_ends;
@@ -216,7 +219,7 @@ impl TransactionCoordinator {
 
 /// Appends the marker of a durable commit and shows the transaction to readers, without waiting for a sync. Returns the offset
 /// after the marker.
-fn publish_commit_marker(partition: &Arc<Partition>, marker: &mut Marker, now: Timestamp) -> Result<Offset> {
+fn publish_commit_marker(partition: &Arc<Partition>, marker: &mut Marker<'_>, now: Timestamp) -> Result<Offset> {
     let appended = partition.append_at(marker.batch()?, now)?;
     partition.log()?.publish_commit(appended.base_offset);
     Ok(appended.end_offset)

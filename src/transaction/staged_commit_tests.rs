@@ -402,7 +402,9 @@ fn published_commit_is_readable_while_its_marker_follows_unsynced_records() {
     let partition = world.broker.partition(&name("a")).unwrap();
     partition.sync_to(2).unwrap();
     world.append_plain("a");
-    let marker = partition.append(Marker::new(producer.producer, true, 1000).batch().unwrap(), Durability::Os, true);
+    let marker = Marker::with(producer.producer, true, 1000, |marker| {
+        partition.append(marker.batch().unwrap(), Durability::Os, true)
+    });
     assert!(world.committed("a").is_empty());
     partition.log().unwrap().publish_commit(marker.unwrap().base_offset);
     assert_eq!((world.committed("a"), partition.high_watermark().unwrap()), (FIRST.map(String::from).into(), 2));

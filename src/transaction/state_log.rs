@@ -9,10 +9,10 @@ use super::record_ends::{COMMITTED_HEADER, RecordEnds, STAGED_HEADER};
 use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
-use crate::record::{BatchBuilder, Compression, Record};
+use crate::record::{Compression, Record, ScratchBatch};
 use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, Partition, Replay, TRANSACTION_STATE_TOPIC, Topics};
-use crate::types::{Durability, Offset};
+use crate::types::{Durability, Offset, Timestamp};
 
 /// The partition count of the topic, as in Kafka. Each partition is created when it is first needed.
 const STATE_TOPIC_PARTITION_COUNT: i32 = 50;
@@ -58,35 +58,52 @@ pub(super) fn admit_older_releases(topics: &Topics) -> Result<()> {
 /// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. The
 /// record is not synced: the caller syncs later if it needs durability.
 pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&TransactionMetadata>) -> Result<Offset> {
-    let unwritable = |why: &dyn std::fmt::Display| {
-        Error::illegal_argument(format!("cannot encode the transaction's state record: {why}"))
-    };
-    let key = encode_key(id).map_err(|why| unwritable(&why))?;
-    let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
-    let former = metadata.and_then(|metadata| metadata.previous_producer).map(encode_previous_producer);
-    let encode = |ends: Option<&RecordEnds>| ends.map_or(Ok(None), RecordEnds::encode).map_err(|why| unwritable(&why));
-    let staged = encode(metadata.map(|metadata| &metadata.staged_ends))?;
-    let committed = encode(metadata.map(|metadata| &metadata.committed_ends))?;
-    let used: usize = [&value, &staged, &committed].into_iter().flatten().map(Vec::len).sum();
-    let header_capacity = max_batch_bytes(partition)?.saturating_sub(MAX_BATCH_OVERHEAD_BYTES + id.len() + used);
-    let open = metadata.filter(|metadata| metadata.state == TransactionState::Ongoing);
-    let acknowledged =
-        open.and_then(|open| Some(open.acknowledged_ranges.as_ref()?.encode(&open.partitions, header_capacity)));
-    let headers = [
-        (PREVIOUS_PRODUCER_HEADER, former),
-        (ACKNOWLEDGED_RANGES_HEADER, acknowledged),
-        (STAGED_HEADER, staged),
-        (COMMITTED_HEADER, committed),
-    ];
-    let headers: Vec<_> = headers.iter().filter_map(|(name, value)| Some((*name, Some(value.as_deref()?)))).collect();
-    let mut batch = BatchBuilder::new();
-    batch.push(partition.clock().now(), Some(&key), value.as_deref(), headers.iter().copied());
-    let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
-    let end = partition.append_ignoring_max_message_bytes(batch)?.end_offset;
+    let end = ScratchBatch::with(|scratch| {
+        let batch = encode_batch(scratch, id, metadata, max_batch_bytes(partition)?, partition.clock().now())?;
+        partition.append_ignoring_max_message_bytes(batch).map(|appended| appended.end_offset)
+    })?;
     if metadata.is_none() {
         partition.request_immediate_sync_if_needed(Durability::Os); // no caller syncs a tombstone
     }
     Ok(end)
+}
+
+fn encode_batch<'a>(
+    ScratchBatch { builder, key, value: bytes }: &'a mut ScratchBatch,
+    id: &str,
+    metadata: Option<&TransactionMetadata>,
+    batch_bytes_max: usize,
+    now: Timestamp,
+) -> Result<&'a mut [u8]> {
+    encode_key(id, key).map_err(unwritable)?;
+    if let Some(metadata) = metadata {
+        metadata.encode_to(bytes).map_err(unwritable)?;
+        let value_len = bytes.len();
+        metadata.staged_ends.encode(bytes).map_err(unwritable)?;
+        let staged_len = bytes.len() - value_len;
+        metadata.committed_ends.encode(bytes).map_err(unwritable)?;
+        let (value, ends) = bytes.split_at(value_len);
+        let (staged, committed) = ends.split_at(staged_len);
+
+        let former = metadata.previous_producer.map(encode_previous_producer);
+        let capacity = batch_bytes_max.saturating_sub(MAX_BATCH_OVERHEAD_BYTES + id.len() + bytes.len());
+        let ranges = metadata.acknowledged_ranges.as_ref().filter(|_| metadata.state == TransactionState::Ongoing);
+        let acknowledged = ranges.map(|ranges| ranges.encode(&metadata.partitions, capacity));
+        let headers = [
+            (PREVIOUS_PRODUCER_HEADER, former.as_deref()),
+            (ACKNOWLEDGED_RANGES_HEADER, acknowledged.as_deref()),
+            (STAGED_HEADER, Some(staged).filter(|ends| !ends.is_empty())),
+            (COMMITTED_HEADER, Some(committed).filter(|ends| !ends.is_empty())),
+        ];
+        builder.push(now, Some(key), Some(value), headers.iter().copied().filter(|(_, value)| value.is_some()));
+    } else {
+        builder.push(now, Some(key), None, std::iter::empty());
+    }
+    builder.finish(Compression::None, None).map_err(unwritable)
+}
+
+fn unwritable(why: impl std::fmt::Display) -> Error {
+    Error::illegal_argument(format!("cannot encode the transaction's state record: {why}"))
 }
 
 /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.

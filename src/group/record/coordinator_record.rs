@@ -7,6 +7,7 @@ use super::group_metadata::GroupMetadata;
 use super::share_group_record::ShareGroupRecord;
 use super::value::{EncodedValue, GROUP_RECORD_VERSION, decode_group_key};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
+use crate::sync::Arc;
 use crate::types::TopicPartition;
 
 /// One record of `__consumer_offsets`.
@@ -15,7 +16,7 @@ pub(crate) enum CoordinatorRecord {
     /// The offset that a group has committed for a partition.
     OffsetCommit {
         group: String,
-        topic: String,
+        topic: Arc<str>,
         partition: i32,
         /// `None` is a tombstone, which deletes the commit.
         committed: Option<CommittedOffset>,
@@ -88,7 +89,7 @@ impl CoordinatorRecord {
     pub(crate) fn group_and_partition_of_commit(&self) -> Option<(&str, TopicPartition)> {
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
-                Some((group, TopicPartition::new(topic.as_str(), *partition)))
+                Some((group, TopicPartition::new(Arc::clone(topic), *partition)))
             }
             _ => None,
         }
@@ -116,7 +117,7 @@ impl CoordinatorRecord {
     fn encode_key(&self, key: &mut Vec<u8>) -> Result<(), RecordEncodeError> {
         let (group, (record_type, name)) = match self {
             CoordinatorRecord::OffsetCommit { group, topic, .. } => {
-                (group, (OFFSET_COMMIT_RECORD_TYPE, Some(topic.as_str())))
+                (group, (OFFSET_COMMIT_RECORD_TYPE, Some(&**topic)))
             }
             CoordinatorRecord::GroupMetadata { group, .. } => (group, (GROUP_METADATA_RECORD_TYPE, None)),
             CoordinatorRecord::ConsumerGroup { group, record } => (group, record.key_fields()),
@@ -149,8 +150,8 @@ impl CoordinatorRecord {
     }
 }
 
-fn decode_offset_commit_key(mut reader: Reader<'_>) -> Result<(String, String, i32), Malformed> {
-    let key = (reader.string()?.to_owned(), reader.string()?.to_owned(), reader.i32()?);
+fn decode_offset_commit_key(mut reader: Reader<'_>) -> Result<(String, Arc<str>, i32), Malformed> {
+    let key = (reader.string()?.to_owned(), reader.string()?.into(), reader.i32()?);
     reader.expect_end()?;
     Ok(key)
 }

@@ -366,6 +366,11 @@ pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Opti
         return Err(Malformed::BadControl); // control batches are never compressed
     }
     batch.check_records(batch.records_bytes())?;
+    type_of_valid_marker(batch)
+}
+
+/// Like [`read_marker`], for a batch that is known to be valid.
+pub(in crate::log) fn type_of_valid_marker(batch: &Batch<'_>) -> std::result::Result<Option<ControlType>, Malformed> {
     let record = RecordIter::new(*batch, batch.records_bytes()).next();
     record.map(|record| ControlType::from_key(record.key().unwrap_or_default())).transpose()
 }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::aborted_txns::read_marker;
+use super::aborted_txns::type_of_valid_marker;
 use super::txn_index::{TxnIndexEntry, append_txn_index_entry};
 use crate::error::Result;
 use crate::log::log::Log;
@@ -118,7 +118,7 @@ impl OpenTransactions {
     ) -> Result<()> {
         let Some(producer_id) = batch.producer_id() else { return write() };
         let offset = batch.base_offset();
-        let marker = batch.is_control().then(|| read_marker(batch).ok().flatten());
+        let marker = batch.is_control().then(|| type_of_valid_marker(batch).ok().flatten());
         if marker == Some(Some(ControlType::Abort)) {
             let entry = aborted_index_entry(&self.list.lock(), producer_id, offset);
             append_txn_index_entry(&log.context, active.base(), offset, entry);

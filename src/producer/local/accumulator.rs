@@ -112,6 +112,9 @@ struct QueueState {
     closed_batches: VecDeque<PendingBatch>,
     /// The batches that are being written, or the one that is being retried.
     in_flight: Vec<Arc<SentBatch>>,
+    /// The batch that was opened last. The next one takes over its allocation if nothing else refers to it. It refers to this
+    /// queue, so it is dropped together with `partition`.
+    last_batch: Option<Arc<SentBatch>>,
     deferral: WriteDeferral,
     next_batch_number: u64,
     /// The sort index for the callback of the next record that is appended without batching. Callbacks run in order of
@@ -162,6 +165,7 @@ impl PartitionQueue {
                 open_batch: None,
                 closed_batches: VecDeque::new(),
                 in_flight: Vec::new(),
+                last_batch: None,
                 deferral: WriteDeferral::default(),
                 next_batch_number: 0,
                 next_direct_append_callback_order: i32::MIN,

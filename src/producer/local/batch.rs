@@ -88,6 +88,11 @@ impl SentBatch {
         SentBatch { queue, partition, number, acks, opened, outcome, waiters }
     }
 
+    /// Turns this into the handle of a new batch of the same queue.
+    pub(super) fn reopen(&mut self, number: u64, opened: Instant) {
+        (self.number, self.opened, self.outcome, self.waiters) = (number, opened, OnceLock::new(), Waiters::default());
+    }
+
     /// Sets the result unless the batch already has one, and returns whether it was set. The caller must notify waiters
     /// separately, with [`wake`](SentBatch::wake).
     pub(in crate::producer) fn complete(&self, outcome: BatchResult) -> bool {

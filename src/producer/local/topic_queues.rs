@@ -6,7 +6,7 @@ use super::accumulator::{BatchLimits, PartitionQueue};
 use super::compression_ratio::CompressionRatio;
 use super::lazy_queues::LazyQueues;
 use super::producer_core::ProducerCore;
-use crate::collections::HashMap;
+use crate::collections::{HashMap, ShortVec};
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::producer::partitioner::StickyPartitioner;
@@ -174,7 +174,7 @@ impl QueuesByTopic {
     }
 
     /// Returns the queues of all topics, including deleted topics whose queues are still in use.
-    pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
+    pub(in crate::producer) fn all(&self) -> ShortVec<Arc<PartitionQueue>> {
         let entries = self.0.read();
         let current = entries.topics.values().flat_map(TopicEntry::partition_queues).chain(&entries.closed).cloned();
         current.chain(entries.retired.iter().filter_map(Weak::upgrade)).collect()

@@ -5,6 +5,7 @@
 //! linger timer and the flush thread take care of records that no thread waits for.
 
 use super::accumulator::PartitionQueue;
+use crate::collections::ShortVec;
 use crate::sync::{Arc, Mutex, Weak};
 
 /// The queues of a producer that have received a record for an fsync since a waiter last took them.
@@ -22,8 +23,8 @@ impl UnsyncedQueues {
     }
 
     /// Empties the list. Returns whether it contained `own`, and the other queues.
-    pub(super) fn take(&self, own: &Arc<PartitionQueue>) -> (bool, Vec<Arc<PartitionQueue>>) {
-        let (mut has_own, mut others) = (false, Vec::new());
+    pub(super) fn take(&self, own: &Arc<PartitionQueue>) -> (bool, ShortVec<Arc<PartitionQueue>>) {
+        let (mut has_own, mut others) = (false, ShortVec::new());
         for queue in self.0.lock().drain(..) {
             if std::ptr::eq(queue.as_ptr(), Arc::as_ptr(own)) {
                 has_own = true;

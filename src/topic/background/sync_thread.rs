@@ -1,6 +1,7 @@
 //! Syncing of several partitions together, and the thread that takes over group commits under sustained load.
 
 use crate::cap::Cap;
+use crate::collections::ShortVec;
 use crate::error::Result;
 use crate::log::{Log, SyncLeader};
 use crate::sync::{Arc, Condvar, Mutex};
@@ -99,7 +100,7 @@ impl SyncThread {
 
     /// Syncs each partition at least up to its target offset, and returns the results in the same order. The caller
     /// must hold no lock.
-    pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> Vec<Result<()>> {
+    pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> ShortVec<Result<()>> {
         self.sync_to_with_callback(targets, &Partition::handle_sync_result)
     }
 
@@ -109,7 +110,7 @@ impl SyncThread {
         &self,
         targets: &[(Arc<Partition>, Offset)],
         after: &AfterSync<'_>,
-    ) -> Vec<Result<()>> {
+    ) -> ShortVec<Result<()>> {
         Partition::try_sync_through_journal(targets, &after);
         for targets in targets.chunks(self.max_partitions_per_sync) {
             let needs_sync =

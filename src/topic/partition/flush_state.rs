@@ -1,5 +1,7 @@
 //! The pending flush work of one partition.
 
+use smallvec::SmallVec;
+
 use super::UnwrittenProducerBatches;
 use crate::sync::{Arc, AtomicBool, AtomicI64, Mutex, Ordering, Weak};
 use crate::topic::background::flusher::FlushUrgency;
@@ -27,7 +29,7 @@ pub(super) struct FlushState {
     checkpoint_pending: AtomicBool,
     /// Unwritten producer batches whose senders are waiting for an fsync. The batches keep accepting records until the
     /// thread that runs the next fsync writes them to the log, just before that fsync.
-    batches_to_write: Mutex<Vec<Weak<dyn UnwrittenProducerBatches>>>,
+    batches_to_write: Mutex<SmallVec<[Weak<dyn UnwrittenProducerBatches>; 1]>>,
     /// Producer batches that were written to the log for an fsync, and whose waiters have not been notified yet. They
     /// are notified only after the writing thread has finished its turn as the log's sync leader.
     written_batches_to_notify: Mutex<Vec<Arc<dyn UnwrittenProducerBatches>>>,

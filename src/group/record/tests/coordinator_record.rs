@@ -91,7 +91,7 @@ fn invalid_utf_8_is_rejected() {
 fn overlong_string_is_rejected_without_writing_to_the_buffers() {
     let record = CoordinatorRecord::OffsetCommit {
         group: "g".to_owned(),
-        topic: "t".to_owned(),
+        topic: "t".into(),
         partition: 0,
         committed: Some(CommittedOffset { metadata: "x".repeat(40_000), ..committed() }),
     };

@@ -38,7 +38,7 @@ pub(in crate::group::record) fn committed() -> CommittedOffset {
 }
 
 pub(in crate::group::record) fn commit_of(committed: Option<CommittedOffset>) -> CoordinatorRecord {
-    CoordinatorRecord::OffsetCommit { group: "g1".to_owned(), topic: "t".to_owned(), partition: 3, committed }
+    CoordinatorRecord::OffsetCommit { group: "g1".to_owned(), topic: "t".into(), partition: 3, committed }
 }
 
 pub(in crate::group::record) fn group_of(metadata: Option<GroupMetadata>) -> CoordinatorRecord {

@@ -77,7 +77,12 @@ prop_compose! {
 
 pub(super) fn any_record() -> impl Strategy<Value = CoordinatorRecord> {
     let commit = (".{0,20}", ".{0,20}", any::<i32>(), option::of(any_committed())).prop_map(
-        |(group, topic, partition, committed)| CoordinatorRecord::OffsetCommit { group, topic, partition, committed },
+        |(group, topic, partition, committed)| CoordinatorRecord::OffsetCommit {
+            group,
+            topic: topic.into(),
+            partition,
+            committed,
+        },
     );
     let group = (".{0,20}", option::of(any_metadata()))
         .prop_map(|(group, metadata)| CoordinatorRecord::GroupMetadata { group, metadata });

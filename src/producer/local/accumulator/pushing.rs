@@ -155,8 +155,13 @@ impl PartitionQueue {
         let Some(mut reservation) = reservation else { return Err(SendFailure::NeedsMemory(needed)) };
         let len_max = if limits.size == 0 { needed } else { reservation.bytes };
         let opened = core.engine.clock.instant();
-        let (number, partition) = (state.next_batch_number, Arc::clone(partition));
-        let batch = Arc::new(SentBatch::new(Arc::clone(self), partition, number, limits.acks, opened));
+        let number = state.next_batch_number;
+        let is_reused =
+            state.last_batch.as_mut().and_then(Arc::get_mut).map(|last| last.reopen(number, opened)).is_some();
+        let batch = state.last_batch.take().filter(|_| is_reused).unwrap_or_else(|| {
+            Arc::new(SentBatch::new(Arc::clone(self), Arc::clone(partition), number, limits.acks, opened))
+        });
+        state.last_batch = Some(Arc::clone(&batch));
         state.next_batch_number += 1;
         state.next_direct_append_callback_order = i32::MIN;
         let builder = &mut reservation.builder;

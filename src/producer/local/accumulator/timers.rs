@@ -103,7 +103,7 @@ impl PartitionQueue {
             let mut writer = self.writer.try_lock();
             let retrying = writer.as_mut().and_then(|writer| writer.retrying.take()).map(|retrying| retrying.pending);
             self.close_open_batch(&mut state);
-            state.partition = None;
+            (state.partition, state.last_batch) = (None, None);
             if retrying.is_some() {
                 state.in_flight.clear();
             }
