@@ -18,6 +18,9 @@ pub use miss_cause::MissCause;
 pub(crate) use seeded_random::SeededRandom;
 pub(crate) use zeros::resize_with_zeros;
 
+/// The internal topic that stores committed offsets and group metadata.
+pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
 /// The position of a record in its partition. Offsets are assigned from 0, without gaps, when records are appended.
 ///
 /// Offsets are signed 64-bit integers, as in Kafka. A negative offset is never valid, and every call rejects it.

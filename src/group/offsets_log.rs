@@ -1,7 +1,5 @@
 //! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
-use std::time::Duration;
-
 use super::event::EventTime;
 use super::machine::GroupStateMachine;
 use super::pending_offsets::PendingTxnOffsets;
@@ -229,10 +227,9 @@ impl OffsetsLog {
 /// Returns the configuration of the topic. Segments are larger than [`SEGMENT_BYTES`] only if a record has needed that.
 ///
 /// With Kafka's default for `min.cleanable.dirty.ratio`, a partition stays below twice the size of its live records, plus the active
-/// segment. Tombstones and transaction markers are not kept for slow readers, because the coordinator reads the log only at an open.
+/// segment.
 fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(durability);
-    let config = config.delete_retention(Duration::ZERO);
     match usize::try_from(segment_bytes) {
         Ok(len) if SEGMENT_BYTES < segment_bytes => config.segment_bytes(segment_bytes).max_message_bytes(len),
         _ => config.segment_bytes(SEGMENT_BYTES),
@@ -240,7 +237,7 @@ fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
 }
 
 /// Passes the records of a `__consumer_offsets` partition to `apply`. The result is a consistent snapshot, even while
-/// another process writes to the partition. It can still have a deleted key only if that process compacts twice during the call.
+/// another process writes to the partition.
 ///
 /// During the read, a newer record for a key may be appended, and compaction may then remove the older one before it is
 /// read. So this function keeps reading the newly appended records. It stops when there are none, or when one pass has

@@ -5,13 +5,11 @@ use uuid::Uuid;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::entries::{DELETED_PARTITION, name_matches, parse_partition_dir};
 use crate::error::{Error, Result};
+pub(crate) use crate::types::OFFSETS_TOPIC;
 use crate::types::TopicPartition;
 
 /// Maximum length of a directory name in bytes.
 const DIR_NAME_LEN_MAX: usize = 255;
-
-/// The internal topic that stores committed offsets and group metadata.
-pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The internal topic that stores record schemas. Kafka has no equivalent. The name avoids `_schemas`, which a user's
 /// schema registry may use.
