@@ -36,7 +36,7 @@ pub(in crate::queue) struct IpcDelivery {
     result: Mutex<Option<Vec<u8>>>,
     progress: Arc<Mutex<ProgressUpdates>>,
     /// The last renewal that the owner has not answered in time. The next one replaces it.
-    unanswered_renewal: Mutex<Option<CallId>>,
+    unanswered_renewal: Mutex<Option<(CallId, Reply<Duration>)>>,
     /// Whether dropping the delivery releases the job without using an attempt, instead of failing it.
     is_released_on_drop: bool,
 }
@@ -207,10 +207,11 @@ impl Lease for IpcDelivery {
         let (reply, result) = Reply::pending();
         let id = client.submit(&RenewJob { delivery: self.terms.delivery }, move |answer| result.complete(answer))?;
         // The caller may be a task, so it waits at most once for an owner that hangs, and never for one that is away.
-        let earlier = self.unanswered_renewal.lock().take().inspect(|earlier| client.cancel(*earlier));
+        let earlier = self.unanswered_renewal.lock().take().filter(|(_, reply)| reply.try_get().is_none());
+        earlier.as_ref().inspect(|(id, _)| client.cancel(*id));
         let may_wait = earlier.is_none() && client.session().is_some() && check_may_wait_for_replies().is_ok();
         let answer = reply.wait_timeout(if may_wait { RENEWAL_WAIT } else { Duration::ZERO });
-        *self.unanswered_renewal.lock() = answer.is_none().then_some(id);
+        *self.unanswered_renewal.lock() = answer.is_none().then_some((id, reply));
         let is_held = || SystemClock.instant() < self.deadline() && self.standing() != DeliveryStanding::Lost;
         let time_left = match answer {
             Some(renewed) => renewed.map_err(|error| with_offset(error, offset))?,

@@ -161,6 +161,7 @@ impl InFlightRecords {
 
     fn enter_next_state(&mut self, first: Offset, acquired_run: AcquiredOffsetRun, next: StateAfterDelivery) -> bool {
         let (last, count) = (acquired_run.last, next.delivery_count(acquired_run.delivery_count));
+        self.key_ordering.remove_head_if_surplus(first); // it was started under a higher limit
         match next {
             StateAfterDelivery::Accepted | StateAfterDelivery::Archived => self.finish_and_unblock_keys(first, last),
             StateAfterDelivery::Archiving => {

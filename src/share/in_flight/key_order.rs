@@ -65,6 +65,13 @@ impl PerKeyOrdering {
         }
     }
 
+    /// Takes the turn from the record at `offset` if it is a head, and its key has more heads than the limit.
+    pub(super) fn remove_head_if_surplus(&mut self, offset: Offset) {
+        if self.key_hash_at_offset(offset).is_some_and(|key| self.extra_heads + 1 < self.heads_of(key).len()) {
+            self.finish_and_unblock_next(offset); // the other heads fill the limit, so this unblocks nothing
+        }
+    }
+
     /// Blocks the last heads of each key that exceeds the limit, and returns their offsets. Only those can be blocked for which
     /// `delivery_count_if_waiting` has a value.
     pub(super) fn block_surplus_heads(

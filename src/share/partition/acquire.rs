@@ -104,13 +104,9 @@ enum NextStep {
 
 impl SharePartition {
     /// With `share.order=key`, reads and registers the keys of all unfinished records, so that none overtakes an
-    /// earlier record with its key. Otherwise frees the records that an earlier setting has blocked.
+    /// earlier record with its key.
     pub(in crate::share) fn load_keys_of_unfinished_records(&self, rules: &GroupRules) -> Result<()> {
         if !rules.is_ordered_by_key {
-            let mut state = self.state.lock();
-            if state.in_flight.end_key_ordering() {
-                self.wake_members_soon(&mut state);
-            }
             return Ok(());
         }
         let (mut reader, options) = (self.reader.lock(), fetch_options(rules));

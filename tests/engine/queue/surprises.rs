@@ -84,6 +84,21 @@ fn lowered_or_restored_limit_per_key_applies_to_the_backlog() {
 }
 
 #[test]
+fn jobs_that_ran_together_obey_a_lowered_limit_when_they_are_retried() {
+    let broker = TestBroker::open().unwrap();
+    let queue = broker.queue("q").unwrap();
+    push_with_one_key(&queue, 8);
+    let running = take_all(&queue);
+    broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+    running.into_iter().for_each(|job| job.fail("500").wait().unwrap());
+    broker.advance(Duration::from_secs(1));
+    for _ in 0..8 {
+        let [job] = take_all(&queue).try_into().unwrap();
+        job.accept().wait().unwrap();
+    }
+}
+
+#[test]
 fn lowered_limit_per_key_keeps_the_delay_of_an_overtaken_job() {
     let broker = TestBroker::open().unwrap();
     let queue = broker.queue_with("q", QueueConfig::new().concurrency_per_key(2)).unwrap();
