@@ -34,6 +34,10 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
+    fn has_real_sync_times(&self) -> bool {
+        true
+    }
+
     fn parallelism(&self) -> usize {
         crate::sys::parallel::threads_for_real_files()
     }

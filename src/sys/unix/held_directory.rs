@@ -182,7 +182,8 @@ impl PinnedDirectory {
     /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
-        if self.is_in_place_with_locked_files() {
+        let are_in_place = |ids: &Vec<_>| ids.iter().all(|id| is_in_place(self.dir.as_fd(), *id));
+        if !self.is_replaced() && self.locked_file_ids.load().as_deref().is_some_and(are_in_place) {
             return Ok(());
         }
         let _no_fork = self.fork_guard.delay_forks(); // a child could close neither the old nor the new lock file
@@ -220,27 +221,27 @@ impl PinnedDirectory {
         self.check_not_lost_or_forked()
     }
 
-    /// Checks the ownership without `lock`. It takes one system call while the directory's entries do not change.
-    fn is_in_place_with_locked_files(&self) -> bool {
-        let found = fs::metadata(&self.path).ok();
-        if found.as_ref().is_some_and(|found| is_other_file(&self.dir, self.dir_id, (found.dev(), found.ino()))) {
-            return false;
-        }
-        // A file system that keeps only seconds has no nanoseconds.
-        let changed = found.filter(|found| self.has_local_times && found.ctime_nsec() != 0);
-        let changed =
-            changed.map(|found| found.ctime().saturating_mul(1_000_000_000).saturating_add(found.ctime_nsec()));
+    /// Like [`check_ownership`](Self::check_ownership), with one system call while the directory's entries do not change. If a locked
+    /// file is a symbolic link, a change of its target is left to the periodic check.
+    pub(super) fn check_ownership_after_sync(&self) -> io::Result<()> {
+        let changed = self.change_time();
         if changed == Some(self.verified_change_time.load(Ordering::Relaxed)) {
-            return true;
+            return self.check_not_lost_or_forked();
         }
         // The time is read before the files are looked up, so any later change of them gets another change time.
         let settled = changed.filter(|nanos| nanos / 1_000_000 + CHANGE_TIME_TICK_MS < SystemClock.now());
-        let are_in_place = |ids: &Vec<_>| ids.iter().all(|id| is_in_place(self.dir.as_fd(), *id));
-        let is_owned = self.locked_file_ids.load().as_deref().is_some_and(are_in_place);
-        if let Some(changed) = settled.filter(|_| is_owned) {
+        self.check_ownership()?;
+        if let Some(changed) = settled {
             self.verified_change_time.store(changed, Ordering::Relaxed);
         }
-        is_owned
+        Ok(())
+    }
+
+    /// Returns the change time in nanoseconds, if this directory is still at its path and its file system keeps exact times.
+    fn change_time(&self) -> Option<i64> {
+        let found = self.has_local_times.then(|| fs::metadata(&self.path))?.ok()?;
+        let is_usable = self.dir_id == Some((found.dev(), found.ino())) && found.ctime_nsec() != 0;
+        is_usable.then(|| found.ctime().saturating_mul(1_000_000_000).saturating_add(found.ctime_nsec()))
     }
 
     fn is_replaced(&self) -> bool {
@@ -404,11 +405,11 @@ mod tests {
             let pinned = PinnedDirectory::open(dir.path(), LockFiles { lock: ".lock", marker: "mark" }).unwrap();
             pinned.lock().unwrap();
             std::thread::sleep(std::time::Duration::from_millis(2 * CHANGE_TIME_TICK_MS as u64));
-            pinned.check_ownership().unwrap();
+            pinned.check_ownership_after_sync().unwrap();
             let has_times = pinned.has_local_times && fs::metadata(dir.path()).unwrap().ctime_nsec() != 0;
             assert_eq!(pinned.verified_change_time.load(Ordering::Relaxed) != i64::MIN, has_times);
             fs::remove_file(dir.path().join(name)).unwrap();
-            assert_eq!(pinned.check_ownership().is_ok(), name == ".lock");
+            assert_eq!(pinned.check_ownership_after_sync().is_ok(), name == ".lock");
             assert!(dir.path().join(".lock").exists());
         }
     }
