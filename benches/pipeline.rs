@@ -3,7 +3,7 @@
 //!
 //! - `full_rate`: the sender never pauses. This is a criterion benchmark.
 //! - `latency`: the sender keeps to a tenth and to half of that rate. A record counts from the time at which it was due until its poll.
-//! - `retention`: 20 GiB pass through a topic that keeps 1 GiB. The rate is printed for each tenth.
+//! - `retention`: 20 GiB pass through a topic that keeps 4 GiB. The sender waits for the consumer after each tenth, and prints its rate.
 //! - `catch_up`: at a tenth of the rate, a second group reads 2 GiB from the start, which are not in the page cache.
 //!
 //! Name one of the last three to run it, because they do not use criterion: `cargo bench -p thalweg-benches --bench pipeline -- latency`.
@@ -66,7 +66,7 @@ fn latency() {
 
 fn retention() {
     let (partitions, len, tenth) = (16, 1000, size(2 << 30, 100_000) / 1000);
-    let config = TopicConfig::new().retention_bytes(Some((1 << 30) / partitions as u64));
+    let config = TopicConfig::new().retention_bytes(Some((4 << 30) / partitions as u64));
     let mut pipeline = Pipeline::new(partitions, len, config);
     for _ in 0..10 {
         let rate = tenth as f64 / pipeline.run(tenth, None).time.as_secs_f64();

@@ -21,6 +21,9 @@ const WINDOW_BYTES_MIN: u64 = 256 << 10;
 /// and read twice, so it is also at most an eighth of the memory limit.
 const TOTAL_BYTES_MAX: u64 = 1 << 30;
 
+/// The same while there are commits, whose syncs wait for the reads that the device has queued.
+const TOTAL_BYTES_BESIDE_COMMITS_MAX: u64 = 16 << 20;
+
 /// A reader makes this many checks or requests per window.
 const STEPS_PER_WINDOW: u64 = 4;
 
@@ -85,7 +88,9 @@ fn window_bytes(memory_limit: u64, readers: u64) -> u64 {
 impl ReadAheadQueue {
     fn window_bytes(&self, partition: &Partition) -> u64 {
         let readers = Arc::strong_count(&self.cold_readers) as u64 - 1;
-        partition.opened_log().map_or(0, |_| window_bytes(crate::sys::memory_allowed(), readers))
+        let Some(log) = partition.opened_log() else { return 0 };
+        let window = window_bytes(crate::sys::memory_allowed(), readers);
+        if log.is_background_io_paced() { window.min(TOTAL_BYTES_BESIDE_COMMITS_MAX / readers.max(4)) } else { window }
     }
 
     fn request(self: &Arc<Self>, partition: &Arc<Partition>, offset: Offset) {
