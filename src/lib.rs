@@ -60,7 +60,7 @@
 //! - There is no failover. A [continuous backup](manual::replica) survives the loss of the machine, except for the writes since
 //!   its last upload, usually about a second.
 //! - A job or record can be delivered twice after a crash.
-//! - The crate is for Linux. Its code for [macOS and Windows](manual::systems) has not been tested on those systems.
+//! - The crate is for 64-bit Linux. Its code for [macOS and Windows](manual::systems) has not been tested on those systems.
 //! - It is young, and has no production record yet. The programs and data of every [release](manual::upgrades) keep working.
 //!
 //! # Features

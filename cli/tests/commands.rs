@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod input;
+#[cfg(unix)]
+mod manual;
 mod operating;
 mod positions;
 #[cfg(unix)]

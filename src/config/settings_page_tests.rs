@@ -128,7 +128,11 @@ fn sections() -> [Section; 6] {
         ("share.acknowledgement.mode", Rejected),
         ("share.acquire.mode", Rejected),
     ];
-    let share_notes = [("errors.deadletterqueue.topic.name", text("`dlq.<group.id>`"))];
+    let share_notes = [
+        ("errors.deadletterqueue.topic.name", text("`dlq.<group.id>`")),
+        ("share.partition.max.record.locks", text("2000; 100000 for a queue")),
+        ("share.partition.max.waiting.records", text("100000; 10000000 for a queue")),
+    ];
     let server_notes = [("num.network.threads", text("one per core, at most 8"))];
     let share = "[`ShareConsumerConfig`], which a queue takes in [`QueueConfig::group`]";
     // This is not a link, because the link would be broken without the feature.

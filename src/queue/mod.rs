@@ -196,6 +196,18 @@
 //! | priorities | It must also subscribe to the two priority topics. |
 //! | ids | Jobs that came from the schedule or from a redrive have it in the header `__job.id`. A record that is forwarded to a queue is a new job, because a queue removes the headers that start with `__job.` from the records it receives. |
 //! | progress and results | It cannot set them. |
+//!
+//! # Moving a directory from or to Kafka
+//!
+//! Share groups [keep their progress](crate::manual::kafka#share-groups), with these differences:
+//!
+//! - Kafka stores the settings of a group elsewhere. In thalweg each member supplies them, and
+//!   [some defaults differ](crate::manual::server#share-consumers).
+//! - A group that has not finished any record starts at its members' `share.auto.offset.reset`.
+//! - Kafka ignores the retry backoff and delivers a waiting record immediately. It also counts deliveries that thalweg does not
+//!   count as attempts.
+//! - A pending dead letter has a state that needs Kafka 4.3, which the tests do not cover. Before you move to an older version, let
+//!   the group finish its dead letters.
 
 mod async_workers;
 mod browser;

@@ -18,11 +18,24 @@ use crate::units::parse_duration;
 
 const DEFAULT_PORT: u16 = 7780;
 
+const PROXY_HELP: &str = "\
+Behind a reverse proxy that terminates TLS:
+
+  openssl rand -hex 20 > /etc/app/ui-token
+  thalweg ui --public-url https://ops.example.com/thalweg --token-file /etc/app/ui-token
+
+  location /thalweg/ { proxy_pass http://127.0.0.1:7780; }
+
+Each user opens https://ops.example.com/thalweg/?token=... once a month. Other applications on that
+host name share its origin, so give the pages their own name unless you trust those. With
+--public-url, --listen accepts any address, and that traffic is not encrypted.";
+
 /// Serve web pages that show queues, topics and groups, and that retry jobs and reset offsets
 ///
 /// It works whether or not an application has the directory open. It listens on loopback, and prints a URL with an access
 /// token. To reach it from another machine, use `ssh -L 7780:127.0.0.1:7780 HOST`, or a reverse proxy and --public-url.
 #[derive(Args, Debug)]
+#[command(after_long_help = PROXY_HELP)]
 pub(crate) struct Ui {
     /// The address or the port to listen on; port 0 picks a free one [default: 127.0.0.1:7780, or a free port]
     #[arg(long, value_parser = parse_address, value_name = "ADDRESS")]

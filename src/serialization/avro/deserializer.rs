@@ -24,6 +24,22 @@ use crate::types::RecordPart;
 /// A record without a schema id is assumed to use this deserializer's schema, or the one passed to
 /// [`with_unnamed`](AvroDeserializer::with_unnamed). That applies to all records if the deserializer is used on its
 /// own, without [`with_schemas`](AvroDeserializer::with_schemas).
+///
+/// # What a new schema can read
+///
+/// | change | result |
+/// |---|---|
+/// | reordered fields | matched by name |
+/// | a field that the reader does not have | ignored |
+/// | a field that the writer did not have | its `default`, otherwise an error |
+/// | a renamed field, record, enum or fixed | works if the old name is in the `aliases` of the new one |
+/// | `int` to `long`, `float` or `double`; `long` to `float` or `double`; `float` to `double` | the same number |
+/// | `string` to `bytes`, and back | the same bytes |
+/// | a type to a union that contains it, and back | the value, or an error if it belongs to another branch |
+/// | an enum symbol that the reader does not have | the enum's `default`, otherwise an error |
+///
+/// These are Avro's rules. In addition, changing a logical type or the scale of a decimal is an error, because the value would change. An unreadable
+/// record fails with [`RecordDeserialization`](crate::ErrorKind::RecordDeserialization), which includes both schemas.
 #[derive(Clone, Debug)]
 pub struct AvroDeserializer {
     schema: AvroSchema,

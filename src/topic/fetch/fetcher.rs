@@ -28,27 +28,7 @@ use crate::wait::{Waiter, Waker};
 ///
 /// These rules follow Kafka's `ReplicaManager.readFromLog` and `FetchSession`.
 ///
-/// ```
-/// use std::time::Duration;
-/// use thalweg::{Broker, FetchOptions, Fetcher, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
-///
-/// # fn main() -> thalweg::Result<()> {
-/// # let dir = tempfile::tempdir().unwrap();
-/// let broker = Broker::open(dir.path())?;
-/// broker.create_topic("orders", 2, TopicConfig::new())?;
-/// let mut fetcher = Fetcher::new(FetchOptions::new().max_wait(Duration::from_millis(500)));
-/// for number in 0..2 {
-///     fetcher.add(broker.partition(&TopicPartition::new("orders", number))?, 0)?;
-/// }
-/// broker.producer(ProducerConfig::new())?.send(ProducerRecord::new("orders", "two pears"))?.wait()?;
-/// for fetched in fetcher.fetch() {
-///     let records = fetched?.decode(true)?;
-///     println!("{}: {} records", records.partition(), records.len());
-///     fetcher.seek(records.partition(), records.next_offset())?;
-/// }
-/// # broker.close()
-/// # }
-/// ```
+/// [Reading by offset](crate::manual::fetch) has a complete program.
 #[derive(Debug)]
 pub struct Fetcher {
     options: FetchOptions,
