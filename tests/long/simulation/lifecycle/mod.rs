@@ -259,7 +259,13 @@ impl Machine {
             thread::sleep(if awaits_return { Duration::from_micros(1) } else { delay });
             match ending {
                 _ if process.phase() == Phase::Dead => {}
-                Some(Feature::Closes) => return end.is_closed = actors.close(),
+                Some(Feature::Closes) => {
+                    end.is_closed = actors.close();
+                    // A process that dies while it closes its queue never gets to close the broker.
+                    if process.phase() != Phase::Dead {
+                        return;
+                    }
+                }
                 Some(Feature::LostMachines)
                     if process.plan.has(Feature::Takeovers) && !process.flushes().is_empty() =>
                 {
