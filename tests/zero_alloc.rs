@@ -507,8 +507,14 @@ fn durable_commit_allocates_at_most_five_times() {
             acks.drain(..).for_each(|ack| _ = ack.wait().unwrap());
         };
         let check = |name: &str, whole_allocations: usize, commit: &mut dyn FnMut()| {
-            (0..COMMITS).for_each(|_| commit());
-            let allocated = allocated_by(|| (0..COMMITS).for_each(|_| commit()));
+            let mut commit_all = || {
+                for _ in 0..COMMITS {
+                    commit();
+                    thalweg::scheduler::thread::sleep(Duration::from_micros(200)); // the journal's thread needs its turn
+                }
+            };
+            commit_all();
+            let allocated = allocated_by(commit_all);
             // The fraction is for the indexes and maps that grow now and then.
             assert!(allocated.times / COMMITS <= whole_allocations, "{name}: {allocated:?} for {COMMITS} commits");
         };

@@ -41,8 +41,13 @@ fn assert_means(value: &impl Debug, recorded: &str) {
 fn check_call<C: Call<Response: Debug> + Debug>(
     [name, kind, request, request_text, response, response_text]: [&str; 6],
 ) {
-    // The kind matters only to the client. It now repeats the end of a job, which every owner refuses without its delivery.
-    assert_eq!(format!("{:?}", C::KIND), if name == "EndJob" { "Deduplicated" } else { kind }, "{name}");
+    // The kind matters only to the client.
+    let kind = match name {
+        "EndJob" => "Deduplicated", // every owner refuses a repetition without its delivery
+        "RenewJob" | "SetJobProgress" => "LongPoll", // a close need not wait for them
+        _ => kind,
+    };
+    assert_eq!(format!("{:?}", C::KIND), kind, "{name}");
 
     // An older owner rejects a request with more fields, so requests stay exactly as they were.
     let request = from_hex(request);

@@ -38,6 +38,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("server/handlers/produce.rs", 2, "only writable partitions matter"),
     ("server/handlers/share_offsets.rs", 1, "the leader epoch is reported as unknown"),
     ("server/resource_limits.rs", 2, "an unopened log has no producers in memory"),
+    ("server/store_limit.rs", 1, "an unavailable partition gets no reserve, and its append returns the error"),
     ("share/dead_letters/topic.rs", 1, "every open repeats the upgrade"),
     ("share/group.rs", 1, "an unreadable queue delivers nothing"),
     ("share/groups.rs", 1, "the state of other topics is preserved"),

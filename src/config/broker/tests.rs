@@ -199,7 +199,8 @@ fn range_bounds_are_enforced_for_every_key() {
         }
         for rejected in [below, above, "", "x", "-2"] {
             let error = BrokerConfig::from_properties([(key, rejected)]).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{key} cannot be {rejected}: expected {lowest} to {highest}")));
+            let shown = if rejected.is_empty() { "empty" } else { rejected };
+            assert!(error.starts_with(&format!("{key} cannot be {shown}: expected {lowest} to {highest}")));
         }
     }
     for (key, unlimited) in [("max.open.files", "-1"), ("store.max.bytes", "-1")] {

@@ -182,8 +182,9 @@ fn property_values_are_parsed_as_in_kafka() {
         ("share.acquire.mode", "all"),
         ("metrics.recording.level", "info"),
     ] {
+        let shown = if wrong.is_empty() { "empty" } else { wrong };
         assert!(
-            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")),
+            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {shown}: expected ")),
             "{key}={wrong}"
         );
     }

@@ -202,8 +202,9 @@ fn property_values_are_parsed_as_in_kafka() {
         ("enable.metrics.push", "1"),
         ("security.protocol", "TLS"),
     ] {
+        let shown = if wrong.is_empty() { "empty" } else { wrong };
         assert!(
-            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")),
+            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {shown}: expected ")),
             "{key}={wrong}"
         );
     }

@@ -187,7 +187,8 @@ fn property_values_are_parsed_as_in_kafka() {
         ("min.cleanable.dirty.ratio", "NaN"),
         ("internal.segment.bytes", ""),
     ] {
-        assert!(config_error(key, wrong).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
+        let shown = if wrong.is_empty() { "empty" } else { wrong };
+        assert!(config_error(key, wrong).starts_with(&format!("{key} cannot be {shown}: expected ")), "{key}={wrong}");
     }
     let config = TopicConfig::from_properties([("segment.bytes", " 1048576 "), ("cleanup.policy", "delete, compact")]);
     assert_eq!(

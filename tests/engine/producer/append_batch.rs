@@ -162,7 +162,7 @@ fn append_batch_rejects_internal_topic() {
 fn append_batch_fails_at_store_limit() {
     let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(1000)));
-    broker.create_topic("t", 1, no_fsync().compression_type(Compression::None)).unwrap();
+    broker.create_topic("t", 1, no_fsync().compression_type(Compression::None).retention(None)).unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     let batch = encoded_batch(Compression::None, &[None; 10]);
     partition.append_batch(&batch, Acks::All).unwrap();
