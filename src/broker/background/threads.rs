@@ -62,6 +62,16 @@ impl BackgroundMode {
             BackgroundMode::FlushThreadOnly => name == FLUSH_THREAD,
         }
     }
+
+    /// Returns how long before its deadline `thalweg-flush` runs a flush.
+    fn flush_lead_time(self) -> Duration {
+        match self {
+            BackgroundMode::Threads | BackgroundMode::Manual => Duration::ZERO,
+            // Waiting for a deadline would advance the simulated clock, which belongs to the test.
+            #[cfg(feature = "simulation")]
+            BackgroundMode::FlushThreadOnly => Duration::from_secs(100 * 365 * 86_400),
+        }
+    }
 }
 
 /// The handles of the background threads. Dropping this stops and joins them.
@@ -95,7 +105,8 @@ impl Threads {
         };
         let (flusher, flush_clock) = (Arc::clone(&threads.flusher), Arc::clone(&clock));
         threads.spawn(FLUSH_THREAD, move || {
-            while let Some(due) = flusher.wait_for_due_requests(|| flush_clock.instant()) {
+            while let Some(due) = flusher.wait_for_due_requests(|| flush_clock.instant() + background.flush_lead_time())
+            {
                 flusher.flush(&due);
             }
         })?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::queue::{Delivery, End, JobStatus, Queue, QueueConfig, WaitReason};
 use thalweg::simulation::TestBroker;
-use thalweg::{Broker, BrokerConfig, Durability, TopicConfig};
+use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::log_capture::{capture_log, capture_warnings};
 use crate::support::{HOUR, TestDir, eventually};
@@ -270,4 +270,15 @@ fn changed_settings_are_logged_and_one_can_change_alone() {
     assert_eq!(broker.browse_jobs().config("q").unwrap().to_properties(), before);
     let log = capture_log(|| _ = broker.queue_with("q", QueueConfig::new().job_timeout(HOUR)).unwrap());
     assert!(matches!(&log[..], [line] if line.contains("changing share.order from key to none")), "{log:?}");
+}
+
+#[test]
+fn background_sync_does_not_advance_the_clock_of_a_test_broker() {
+    let broker = TestBroker::open().unwrap();
+    let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_secs(10));
+    broker.create_topic("t", 1, config).unwrap();
+    let (producer, start) = (broker.producer(ProducerConfig::new()).unwrap(), broker.now());
+    producer.send(ProducerRecord::new("t", "record")).unwrap().wait().unwrap();
+    std::thread::sleep(Duration::from_millis(100)); // gives the flush thread its chance
+    assert!(broker.now() - start < 1000, "the clock has moved by {} ms", broker.now() - start);
 }
