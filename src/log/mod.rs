@@ -109,5 +109,5 @@ pub(crate) use recovery::torn_write::{
 };
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::history::DeletedRecords;
-pub(crate) use retention::usage::DiskUsage;
+pub(crate) use retention::usage::{DeferredBytes, DiskUsage};
 pub(crate) use writer::{AppendInfo, FollowingBatches};

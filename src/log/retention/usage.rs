@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::collections::SortedSet;
 use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
-use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Timestamp, TopicPartition, duration_from_millis};
 
 /// Tombstones may exceed the limit by a sixteenth, or by this many bytes if that is more.
@@ -26,6 +26,9 @@ pub(crate) struct DiskUsage {
     total_appended_bytes: CachePadded<AtomicU64>,
     /// The size of the journal's files, which also counts toward the limit. A stale value is as harmless as for `bytes`.
     journal_bytes: AtomicU64,
+    /// The size of the batches that producers hold back to write them together. They count as stored. A stale value is as
+    /// harmless as for `bytes`.
+    deferred_bytes: AtomicU64,
     /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
     /// stale value, the server admits or rejects a producer wrongly at its limit.
     producer_states: AtomicUsize,
@@ -57,6 +60,20 @@ pub(crate) struct DiskUsage {
     /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
     /// compaction. A stale value only delays expiry.
     retention_clock_time: Mutex<Option<Timestamp>>,
+}
+
+/// Counts a batch toward the limit until it is dropped.
+#[derive(Debug)]
+pub(crate) struct DeferredBytes {
+    usage: Arc<DiskUsage>,
+    len: u64,
+}
+
+impl Drop for DeferredBytes {
+    fn drop(&mut self) {
+        self.usage.deferred_bytes.fetch_sub(self.len, Ordering::Relaxed);
+        self.usage.wake_all();
+    }
 }
 
 /// A segment that was removed from its log but is still referenced by readers.
@@ -104,7 +121,20 @@ impl DiskUsage {
 
     /// Returns whether `size` more bytes fit within the limit.
     pub(crate) fn has_space(&self, size: u64) -> bool {
-        self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= limit)
+        self.limit_bytes
+            .is_none_or(|limit| (self.bytes_with_journal() + self.deferred_bytes()).saturating_add(size) <= limit)
+    }
+
+    /// Counts a batch of `len` bytes whose write is deferred. Returns `None` if such batches would exceed a 64th of the limit,
+    /// which is less than an eviction frees.
+    pub(crate) fn count_deferred(self: &Arc<Self>, len: u64) -> Option<DeferredBytes> {
+        self.limit_bytes.filter(|limit| self.deferred_bytes() + len <= limit / 64)?;
+        self.deferred_bytes.fetch_add(len, Ordering::Relaxed);
+        Some(DeferredBytes { usage: Arc::clone(self), len })
+    }
+
+    pub(crate) fn deferred_bytes(&self) -> u64 {
+        self.deferred_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether `size` more bytes of tombstones fit within the limit and their reserve.

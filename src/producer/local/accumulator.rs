@@ -37,6 +37,7 @@ use super::split::BatchSplitProgress;
 use crate::cap::Cap;
 use crate::config::Acks;
 use crate::error::Error;
+use crate::log::DeferredBytes;
 use crate::producer::stats::DirectAppendCounts;
 use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, CachePadded, Mutex, Ordering, Weak};
 use crate::topic::{Partition, UnwrittenProducerBatches};
@@ -140,6 +141,8 @@ struct PendingBatch {
     split_progress: BatchSplitProgress,
     /// The error of a write that it shared with earlier batches, which counts as its first attempt.
     write_error: Option<Error>,
+    /// Set if its write was deferred in a store that has a limit.
+    deferred_bytes: Option<DeferredBytes>,
 }
 
 /// Maximum number of batches after which one call stops writing and leaves the rest to the timer thread. Without a limit, a

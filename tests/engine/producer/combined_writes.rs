@@ -29,9 +29,13 @@ struct Fixture {
 
 impl Fixture {
     fn under_load(topic: TopicConfig, config: ProducerConfig) -> Self {
+        Self::with_broker(BrokerConfig::new(), topic, config)
+    }
+
+    fn with_broker(broker: BrokerConfig, topic: TopicConfig, config: ProducerConfig) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
-        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        let broker = disk.open_broker(&data, broker).unwrap();
         broker.create_topic("t", 1, topic).unwrap();
         let producer = broker.producer(config.linger(Duration::from_secs(60))).unwrap();
         let fixture = Fixture { producer, broker, disk, data, _dir: dir };
@@ -88,6 +92,23 @@ fn deferred_batches_are_written_when_enough_have_filled_or_after_five_millisecon
         fixture.send(number..number + 1);
         assert!(number - fixture.log_end() < 16, "the deferred bytes must be bounded");
     }
+}
+
+#[test]
+fn deferred_batches_count_toward_the_store_limit() {
+    const LIMIT: u64 = 8 << 20;
+    let fixture = Fixture::with_broker(BrokerConfig::new().store_max_bytes(Some(LIMIT)), os(), ProducerConfig::new());
+    fixture.send(WARM_UP..WARM_UP + 5);
+    assert_eq!(fixture.log_end(), WARM_UP);
+    fixture.broker.create_topic("other", 1, os()).unwrap();
+    let other = fixture.broker.producer(ProducerConfig::new()).unwrap();
+    let send = || other.send(ProducerRecord::new("other", &[0; RECORD_BYTES])).and_then(Ack::wait);
+    let error = std::iter::repeat_with(send).find_map(Result::err).unwrap();
+    assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
+    fixture.producer.flush().unwrap();
+    assert_eq!(fixture.log_end(), WARM_UP + 5);
+    let bytes = fixture.broker.stats().bytes;
+    assert!((LIMIT - 2 * RECORD_BYTES as u64..=LIMIT).contains(&bytes), "{bytes}");
 }
 
 #[test]

@@ -47,6 +47,18 @@ impl WriteDeferral {
     }
 }
 
+impl QueueState {
+    /// Lets other senders see the size of the last closed batch. Returns whether `store.max.bytes` allows deferring it.
+    fn count_last_batch_toward_store_limit(&mut self, core: &ProducerCore) -> bool {
+        let usage = core.engine.topics.disk_usage();
+        let Some(pending) = self.closed_batches.back_mut().filter(|_| usage.limit_bytes().is_some()) else {
+            return true;
+        };
+        pending.deferred_bytes = usage.count_deferred(pending.reservation.builder.len() as u64);
+        pending.deferred_bytes.is_some()
+    }
+}
+
 impl PartitionQueue {
     /// Returns whether full batches are waiting, although no thread is writing.
     pub(in crate::producer::local) fn has_deferred_batches(&self) -> bool {
@@ -66,12 +78,12 @@ impl PartitionQueue {
         let is_deferred = limits.size > 0
             && !limits.linger.is_zero()
             && limits.can_write_batches_together(core)
-            && core.engine.topics.disk_usage().limit_bytes().is_none() // that limit ignores the batches of other queues
             && state.deferral.record_full_batch(len, core.engine.clock.instant().saturating_duration_since(opened))
             && self.queued_bytes() + len as u64 <= DEFERRED_BYTES_MAX.get()
             && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX.get()
             && core.memory.limit() / 2 <= core.memory.available()
-            && !core.is_broker_closing();
+            && !core.is_broker_closing()
+            && state.count_last_batch_toward_store_limit(core);
         let deadline = opened + limits.linger.min(DEFERRAL_TIME_MAX);
         let visits = [state.linger_timer_deadline, state.deferral.timer_deadline];
         if is_deferred && !visits.into_iter().flatten().any(|visit| visit <= deadline) {

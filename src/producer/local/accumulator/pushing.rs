@@ -178,6 +178,7 @@ impl PartitionQueue {
             len_max,
             split_progress: BatchSplitProgress::default(),
             write_error: None,
+            deferred_bytes: None,
         });
         if limits.durability.max(record.durability) == Durability::Fsync {
             self.list_as_unsynced(core);
