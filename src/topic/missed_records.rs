@@ -67,6 +67,9 @@ impl MissedRecords {
         let verb = if self.cause.is_deletion() { "deleted" } else { "skipped" };
         let topic = &self.topic;
         let summary = match &self.group {
+            _ if self.cause == MissCause::ResultWithoutSpace => {
+                format!("topic {topic}: {records} finished without a result")
+            }
             Some(group) => {
                 format!("topic {topic}, group {group:?}: {records} {verb} before the group had read {pronoun}")
             }

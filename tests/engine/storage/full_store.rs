@@ -223,6 +223,7 @@ fn results_neither_stall_a_full_disk_nor_outgrow_a_full_store() {
             Vec::from_iter(stats.missed_records.iter().map(|it| (it.cause, it.count))),
             [(MissCause::ResultWithoutSpace, ids.iter().filter(lacks_result).count() as u64)]
         );
+        assert!(stats.missed_records[0].to_string().contains("finished without a result"));
         assert!(stats.bytes < 5 * MIB + 5 * MIB / 16, "{limit:?}: {}", stats.bytes);
         broker.delete_topic("filler").unwrap();
         let id = push();

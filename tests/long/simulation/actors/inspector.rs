@@ -61,7 +61,8 @@ impl Actors<'_> {
                 process.models().jobs.check_progress(process.now());
             }
             if round % 8 == 4 {
-                check_misses_are_possible(&process.plan, &self.broker.stats().missed_records);
+                let missed = self.broker.stats().missed_records;
+                check_misses_are_possible(&process.plan, process.faults(), &missed);
                 self.inspect_queue_space();
             }
             if round % 32 == 12 {

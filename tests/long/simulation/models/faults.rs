@@ -80,8 +80,8 @@ struct State {
     unreadable: Vec<Part>,
     /// The failures of earlier processes since the last boot, after which the page cache may have lost data.
     since_boot: Vec<Failure>,
-    /// The parts in which a write of any process has failed for lack of space.
-    have_lacked_space: Vec<Part>,
+    /// The parts in which a write of any process has failed for lack of space, and when.
+    have_lacked_space: Vec<(Part, Moment)>,
     /// When a sync has last succeeded in each part.
     last_syncs: BTreeMap<Part, Moment>,
 }
@@ -172,7 +172,7 @@ impl Faults {
 
     pub(crate) fn add(&self, failure: Failure) {
         let state = &mut *lock(&self.0);
-        state.have_lacked_space.extend(failure.is_lack_of_space().then(|| failure.part.clone()));
+        state.have_lacked_space.extend(failure.is_lack_of_space().then(|| (failure.part.clone(), failure.at)));
         state.failures.push(failure);
     }
 
@@ -270,7 +270,12 @@ impl Faults {
 
     /// Returns whether a write to a partition has failed for lack of space in any process.
     pub(crate) fn has_ever_lacked_space(&self, place: Place) -> bool {
-        lock(&self.0).have_lacked_space.iter().any(|part| part.is(place))
+        lock(&self.0).have_lacked_space.iter().any(|(part, _)| part.is(place))
+    }
+
+    /// Returns when a write of any process has last failed for lack of space.
+    pub(crate) fn last_lack_of_space(&self) -> Option<Moment> {
+        lock(&self.0).have_lacked_space.last().map(|(_, at)| *at)
     }
 
     /// Returns when a sync of a partition has failed in such a way that it must reject appends (D10).

@@ -4,6 +4,7 @@ use thalweg::Offset;
 use thalweg::admin::{MissCause, MissedRecords};
 use thalweg::scheduler::reach;
 
+use super::faults::Faults;
 use super::logs::Logs;
 use super::topics::{CHANGING, STABLE, TOPICS};
 use crate::actors::jobs::QUEUE;
@@ -87,11 +88,14 @@ pub(crate) fn check_reported_misses(
 }
 
 /// Checks that the run has a reader and a cause for each report. Healthy queues and the engine's own groups have none.
-pub(crate) fn check_misses_are_possible(plan: &Plan, missed: &[MissedRecords]) {
+pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, missed: &[MissedRecords]) {
     for missed in missed {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
             MissCause::PurgeOnFullDisk => plan.has(Feature::Purge) && plan.has(Feature::FullDisk),
+            MissCause::ResultWithoutSpace => {
+                plan.has(Feature::Results) && (plan.has(Feature::StoreLimit) || faults.has_lacked_space())
+            }
             MissCause::OffsetExpiry => plan.has(Feature::ShortOffsetRetention) && !is_of_queue,
             MissCause::DeleteRecords | MissCause::Unknown if missed.topic == TOPICS[STABLE] => {
                 plan.has(Feature::DeletedRecords)

@@ -201,7 +201,12 @@ impl Jobs {
         let ending = Some(Ending::Succeeded { has_result: result.is_some() });
         let is_explained = self.jobs[number].runs.iter().any(|run| run.ending() == ending);
         let may_have_expired = || self.may_have_expired(&self.jobs[number], now);
-        assert!(is_explained || may_have_expired(), "D29: job#{number} is done without its result");
+        let last_full = self.environment.faults.last_lack_of_space().max(self.last_full_store);
+        let may_have_lacked_space = || self.jobs[number].runs.iter().any(|run| Some(run.start) < last_full);
+        assert!(
+            is_explained || may_have_expired() || may_have_lacked_space(),
+            "D29: job#{number} is done without its result"
+        );
     }
 
     fn check_failure_reason(&self, number: usize, reason: &str) {
