@@ -184,7 +184,7 @@ impl Producer {
     /// Sends a record like [`send`](Producer::send), but does not wait for memory, a missing topic, or space in a full store.
     ///
     /// If the buffer is full, the error contains the record. In the other two cases the acknowledgement fails. A full store first
-    /// [frees what it can](crate::manual::retention#a-limit-for-the-whole-directory), which can take seconds.
+    /// [frees what it can](crate::manual::retention#a-limit-for-all-topics), which can take seconds.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
