@@ -125,7 +125,7 @@ impl Delivery {
 
     /// Returns whether a failure of this attempt makes the job dead, unless the workers are [closing](super::StopCause::Closing).
     /// The [delivery count](Delivery::delivery_count) does not show that, because a crash can raise it without using an attempt.
-    /// It is always false if the directory's owner runs release 0.1.7 or older.
+    /// It is always false if the directory's owner runs release 0.1.6 or older.
     pub fn is_last_attempt(&self) -> bool {
         self.lease().is_last_attempt()
     }
