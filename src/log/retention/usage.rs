@@ -69,6 +69,12 @@ pub(crate) struct DeferredBytes {
     len: u64,
 }
 
+impl DeferredBytes {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.len
+    }
+}
+
 impl Drop for DeferredBytes {
     fn drop(&mut self) {
         self.usage.deferred_bytes.fetch_sub(self.len, Ordering::Relaxed);
@@ -121,8 +127,12 @@ impl DiskUsage {
 
     /// Returns whether `size` more bytes fit within the limit.
     pub(crate) fn has_space(&self, size: u64) -> bool {
-        self.limit_bytes
-            .is_none_or(|limit| (self.bytes_with_journal() + self.deferred_bytes()).saturating_add(size) <= limit)
+        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= limit)
+    }
+
+    /// Returns all bytes that count toward the limit.
+    fn counted_bytes(&self) -> u64 {
+        self.bytes_with_journal().saturating_add(self.deferred_bytes())
     }
 
     /// Counts a batch of `len` bytes whose write is deferred. Returns `None` if such batches would exceed a 64th of the limit,
@@ -133,14 +143,14 @@ impl DiskUsage {
         Some(DeferredBytes { usage: Arc::clone(self), len })
     }
 
-    pub(crate) fn deferred_bytes(&self) -> u64 {
+    fn deferred_bytes(&self) -> u64 {
         self.deferred_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether `size` more bytes of tombstones fit within the limit and their reserve.
     pub(crate) fn has_space_for_tombstones(&self, size: u64) -> bool {
         let with_reserve = |limit: u64| limit.saturating_add((limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN));
-        self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= with_reserve(limit))
+        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= with_reserve(limit))
     }
 
     /// Returns whether a job's result of `size` bytes fits. Results leave half of that reserve to tombstones.
@@ -164,7 +174,8 @@ impl DiskUsage {
     /// another deletion.
     pub(crate) fn eviction_target_bytes(&self, size: u64) -> u64 {
         let for_logs = self.limit_bytes.map(|limit| limit.saturating_sub(self.journal_bytes.load(Ordering::Relaxed)));
-        for_logs.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
+        let needed = size.saturating_add(self.deferred_bytes());
+        for_logs.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(needed)))
     }
 
     /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
@@ -211,7 +222,7 @@ impl DiskUsage {
     pub(crate) fn reject_as_full_with(&self, overhead: u64) -> Error {
         self.has_rejected_append.store(true, Ordering::Relaxed);
         Error::new(ErrorKind::StoreFull {
-            used: self.bytes_with_journal().saturating_add(overhead),
+            used: self.counted_bytes().saturating_add(overhead),
             limit: self.limit_bytes.unwrap_or(u64::MAX),
         })
     }

@@ -87,6 +87,8 @@ pub(in crate::producer) struct PartitionQueue {
     /// the thread that removes a batch. Reading a stale value is harmless: it only makes the sticky partitioner's
     /// choice and the `store.max.bytes` check less accurate.
     queued_bytes: AtomicU64,
+    /// The part of `queued_bytes` that already counts toward `store.max.bytes`. It is updated in the same way.
+    deferred_bytes: AtomicU64,
     /// End offset of the last append from this queue, or -1 if there was none. Increased while the `writer` lock is
     /// held.
     last_append_end_offset: AtomicI64,
@@ -177,6 +179,7 @@ impl PartitionQueue {
             .into(),
             writer: Mutex::default().into(),
             queued_bytes: AtomicU64::new(0),
+            deferred_bytes: AtomicU64::new(0),
             last_append_end_offset: AtomicI64::new(-1),
             is_listed_as_unsynced: AtomicBool::new(false),
             synchronous_senders: SynchronousSenders::default(),
@@ -198,6 +201,19 @@ impl PartitionQueue {
     /// Returns the number of bytes in closed batches that are not in the log yet.
     pub(super) fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the queued bytes that do not count toward `store.max.bytes` yet.
+    pub(super) fn uncounted_bytes(&self) -> u64 {
+        self.queued_bytes().saturating_sub(self.deferred_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Stops counting a closed batch that has completed.
+    fn remove_queued_bytes(&self, reservation: &BufferReservation, deferred: Option<DeferredBytes>) {
+        self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+        if let Some(deferred) = deferred {
+            self.deferred_bytes.fetch_sub(deferred.bytes(), Ordering::Relaxed);
+        }
     }
 
     /// Closes the open batch, if there is one, and queues it for writing.

@@ -394,7 +394,7 @@ impl ProducerCore {
         }
         let usage = self.engine.topics.disk_usage();
         if usage.limit_bytes().is_some() {
-            let bytes = size as u64 + queue.queued_bytes().saturating_sub(usage.deferred_bytes()); // these already count
+            let bytes = size as u64 + queue.uncounted_bytes();
             let is_tombstone = record.value.is_none() && queues.limits.needs_key();
             let fits = if is_tombstone { usage.has_space_for_tombstones(bytes) } else { usage.has_space(bytes) };
             if !fits {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
-    Ack, Broker, BrokerConfig, Durability, ErrorKind, Offset, Producer, ProducerConfig, ProducerRecord, TimestampType,
-    TopicConfig,
+    Ack, Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, Offset, Producer, ProducerConfig, ProducerRecord,
+    StoreFullPolicy, TimestampType, TopicConfig,
 };
 
 use crate::support::tp;
@@ -18,6 +18,7 @@ use crate::support::tp;
 const WARM_UP: Offset = 20;
 const RECORD_BYTES: usize = 16 << 10;
 const ENOSPC: i32 = 28;
+const LIMIT: u64 = 8 << 20;
 
 struct Fixture {
     producer: Producer,
@@ -44,6 +45,26 @@ impl Fixture {
         fixture.send(10..WARM_UP);
         fixture.producer.flush().unwrap();
         fixture
+    }
+
+    /// Returns a store with a limit in which five batches are deferred, and a second producer for the topic `other`.
+    fn with_limit(policy: StoreFullPolicy, other: TopicConfig) -> (Self, Producer) {
+        let config = BrokerConfig::new().store_max_bytes(Some(LIMIT)).store_full_policy(policy);
+        let fixture = Fixture::with_broker(config, os(), ProducerConfig::new());
+        fixture.send(WARM_UP..WARM_UP + 5);
+        assert_eq!(fixture.log_end(), WARM_UP);
+        fixture.broker.create_topic("other", 1, other).unwrap();
+        let other = fixture.broker.producer(ProducerConfig::new().linger(Duration::from_secs(60))).unwrap();
+        (fixture, other)
+    }
+
+    /// Sends `record` until the store refuses it. Returns the size of the store after all deferred batches are written.
+    fn fill(&self, producer: &Producer, record: ProducerRecord<'_>) -> u64 {
+        let send = || producer.send(record.clone()).and_then(Ack::wait);
+        let error = std::iter::repeat_with(send).find_map(Result::err).unwrap();
+        assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
+        self.producer.flush().unwrap();
+        self.broker.stats().bytes
     }
 
     fn send(&self, numbers: std::ops::Range<Offset>) -> Vec<Ack> {
@@ -95,20 +116,66 @@ fn deferred_batches_are_written_when_enough_have_filled_or_after_five_millisecon
 }
 
 #[test]
+fn one_slow_batch_does_not_end_a_sustained_load_but_two_do() {
+    for (slow_batches, deferred) in [(1, 3), (2, 0)] {
+        let fixture = Fixture::under_load(os(), ProducerConfig::new());
+        fixture.send(0..WARM_UP);
+        for _ in 0..slow_batches {
+            let send_half =
+                || fixture.producer.send(ProducerRecord::new("t", &[0; RECORD_BYTES / 2 - 100])).unwrap().detach();
+            send_half();
+            fixture.disk.clock().advance(Duration::from_millis(3));
+            send_half();
+            fixture.send(0..1);
+            fixture.producer.flush().unwrap();
+        }
+        let before = fixture.log_end();
+        fixture.send(0..3);
+        assert_eq!(before + 3 - fixture.log_end(), deferred);
+    }
+}
+
+#[test]
 fn deferred_batches_count_toward_the_store_limit() {
-    const LIMIT: u64 = 8 << 20;
-    let fixture = Fixture::with_broker(BrokerConfig::new().store_max_bytes(Some(LIMIT)), os(), ProducerConfig::new());
-    fixture.send(WARM_UP..WARM_UP + 5);
-    assert_eq!(fixture.log_end(), WARM_UP);
-    fixture.broker.create_topic("other", 1, os()).unwrap();
-    let other = fixture.broker.producer(ProducerConfig::new()).unwrap();
-    let send = || other.send(ProducerRecord::new("other", &[0; RECORD_BYTES])).and_then(Ack::wait);
-    let error = std::iter::repeat_with(send).find_map(Result::err).unwrap();
-    assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
-    fixture.producer.flush().unwrap();
+    let (fixture, other) = Fixture::with_limit(StoreFullPolicy::Refuse, os());
+    let bytes = fixture.fill(&other, ProducerRecord::new("other", &[0; RECORD_BYTES]));
     assert_eq!(fixture.log_end(), WARM_UP + 5);
-    let bytes = fixture.broker.stats().bytes;
     assert!((LIMIT - 2 * RECORD_BYTES as u64..=LIMIT).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn deferred_batches_count_toward_the_reserve_for_tombstones() {
+    let table = os().cleanup_policy(CleanupPolicy::Compact).min_compaction_lag(Duration::from_secs(3600));
+    let (fixture, other) = Fixture::with_limit(StoreFullPolicy::Refuse, table);
+    let bytes = fixture.fill(&other, ProducerRecord::tombstone("other", &[0; RECORD_BYTES]));
+    assert!((LIMIT..=LIMIT + LIMIT / 16).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn deferred_batches_of_another_producer_do_not_hide_a_backlog() {
+    let (fixture, other) = Fixture::with_limit(StoreFullPolicy::Refuse, os());
+    let record = ProducerRecord::new("other", &[0; RECORD_BYTES]);
+    while fixture.broker.stats().bytes < LIMIT - 20 * RECORD_BYTES as u64 {
+        other.send(record.clone()).unwrap().wait().unwrap();
+    }
+    // The batches queue up behind one that waits for its retry.
+    fixture.disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).for_ever());
+    let accepted =
+        (0..30).take_while(|_| other.try_send(record.clone()).is_ok_and(|ack| ack.try_wait().is_none())).count();
+    assert!((10..=15).contains(&accepted), "{accepted}");
+}
+
+#[test]
+fn eviction_makes_room_for_a_large_record_beside_deferred_batches() {
+    let (fixture, other) = Fixture::with_limit(StoreFullPolicy::DropOldest, os().internal_segment_bytes(20_000));
+    let send = |len| other.send(ProducerRecord::new("other", &vec![0; len])).and_then(Ack::wait);
+    // Small segments let an eviction stop close to its target.
+    fixture.broker.create_topic("large", 1, os()).unwrap();
+    while fixture.broker.stats().bytes < LIMIT - LIMIT / 32 {
+        send(RECORD_BYTES).unwrap();
+    }
+    other.send(ProducerRecord::new("large", &vec![0; LIMIT as usize / 10])).unwrap().wait().unwrap();
+    assert!(0 < fixture.broker.partition(&thalweg::TopicPartition::new("other", 0)).unwrap().log_start().unwrap());
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::writing::FOLLOWING_BATCHES_MAX;
 use super::{PartitionQueue, QueueState};
 use crate::cap::Cap;
 use crate::producer::local::producer_core::ProducerCore;
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 
 /// Size in bytes at which the deferred batches are written. It is small enough for them to stay in the CPU cache.
 const DEFERRED_BYTES_MAX: Cap<u64> = Cap::new(256 << 10, 1500);
@@ -26,7 +26,8 @@ const SUSTAINED_LOAD_BYTES: Cap<usize> = Cap::new(256 << 10, 256);
 /// The state for deferring the writes of one queue.
 #[derive(Debug, Default)]
 pub(super) struct WriteDeferral {
-    /// Bytes in the batches that filled quickly since one last filled slowly.
+    /// Bytes in the recent batches that filled quickly. A batch that fills slowly halves it, so that one pause of the sender,
+    /// such as an eviction or a commit, does not end a sustained load, but two consecutive ones do.
     quickly_filled_bytes: usize,
     /// The time at which the timer writes the deferred batches, if it was scheduled for them. It is separate from the
     /// queue's linger deadline, which would otherwise be scheduled again after each deferral.
@@ -37,25 +38,14 @@ impl WriteDeferral {
     /// Counts a full batch of `len` bytes, and returns whether the queue is under sustained load.
     fn record_full_batch(&mut self, len: usize, fill_time: Duration) -> bool {
         let is_quick = fill_time < FILL_TIME_MAX;
-        self.quickly_filled_bytes = if is_quick { self.quickly_filled_bytes.saturating_add(len) } else { 0 };
-        SUSTAINED_LOAD_BYTES.get() <= self.quickly_filled_bytes
+        let (bytes, sustained) = (self.quickly_filled_bytes, SUSTAINED_LOAD_BYTES.get());
+        self.quickly_filled_bytes = if is_quick { bytes.saturating_add(len).min(2 * sustained) } else { bytes / 2 };
+        is_quick && sustained <= self.quickly_filled_bytes
     }
 
     /// Records that the timer visits the queue at `now`.
     pub(super) fn on_timer(&mut self, now: Instant) {
         self.timer_deadline.take_if(|deadline| *deadline <= now);
-    }
-}
-
-impl QueueState {
-    /// Lets other senders see the size of the last closed batch. Returns whether `store.max.bytes` allows deferring it.
-    fn count_last_batch_toward_store_limit(&mut self, core: &ProducerCore) -> bool {
-        let usage = core.engine.topics.disk_usage();
-        let Some(pending) = self.closed_batches.back_mut().filter(|_| usage.limit_bytes().is_some()) else {
-            return true;
-        };
-        pending.deferred_bytes = usage.count_deferred(pending.reservation.builder.len() as u64);
-        pending.deferred_bytes.is_some()
     }
 }
 
@@ -83,7 +73,7 @@ impl PartitionQueue {
             && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX.get()
             && core.memory.limit() / 2 <= core.memory.available()
             && !core.is_broker_closing()
-            && state.count_last_batch_toward_store_limit(core);
+            && self.count_last_batch_toward_store_limit(state, core);
         let deadline = opened + limits.linger.min(DEFERRAL_TIME_MAX);
         let visits = [state.linger_timer_deadline, state.deferral.timer_deadline];
         if is_deferred && !visits.into_iter().flatten().any(|visit| visit <= deadline) {
@@ -91,5 +81,17 @@ impl PartitionQueue {
             core.linger_schedule.add(deadline, self, core);
         }
         is_deferred
+    }
+
+    /// Lets other senders see the size of the last closed batch. Returns whether `store.max.bytes` allows deferring it.
+    fn count_last_batch_toward_store_limit(&self, state: &mut QueueState, core: &ProducerCore) -> bool {
+        let usage = core.engine.topics.disk_usage();
+        let Some(pending) = state.closed_batches.back_mut().filter(|_| usage.limit_bytes().is_some()) else {
+            return true;
+        };
+        let Some(deferred) = usage.count_deferred(pending.reservation.builder.len() as u64) else { return false };
+        self.deferred_bytes.fetch_add(deferred.bytes(), Ordering::Relaxed);
+        pending.deferred_bytes = Some(deferred);
+        true
     }
 }

@@ -7,7 +7,7 @@ use super::{PartitionQueue, PendingBatch};
 use crate::error::Error;
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::producer_core::ProducerCore;
-use crate::sync::{Arc, Ordering};
+use crate::sync::Arc;
 use crate::topic::UnwrittenProducerBatches;
 
 impl PartitionQueue {
@@ -116,9 +116,9 @@ impl PartitionQueue {
                 set_result(core, batch, split_progress.fail_remaining(error));
             }
         }
-        for PendingBatch { reservation, batch, .. } in failed {
+        for PendingBatch { reservation, batch, deferred_bytes, .. } in failed {
             core.stats.record_completion(|| core.name(), &batch, reservation.builder.count());
-            self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+            self.remove_queued_bytes(&reservation, deferred_bytes);
             core.memory.release(reservation);
             completed.push(batch);
         }

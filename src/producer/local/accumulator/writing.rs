@@ -194,7 +194,7 @@ impl PartitionQueue {
         following: Vec<JoinedBatch>,
     ) -> WriteAttempt {
         let mut granted = GrantedRequests::default();
-        let mut complete = |PendingBatch { reservation, batch, .. }, outcome: Option<BatchResult>| {
+        let mut complete = |PendingBatch { reservation, batch, deferred_bytes, .. }, outcome: Option<BatchResult>| {
             // Raise the end offset first, because a flush that sees the completed batch syncs up to that offset.
             if let Some(end) = outcome.as_ref().and_then(BatchResult::end_offset) {
                 self.last_append_end_offset.fetch_max(end, Ordering::AcqRel);
@@ -203,7 +203,7 @@ impl PartitionQueue {
                 set_result(core, &batch, outcome);
             }
             core.stats.record_completion(|| core.name(), &batch, reservation.builder.count());
-            self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+            self.remove_queued_bytes(&reservation, deferred_bytes);
             granted.extend(core.memory.release_without_waking(reservation));
             batch
         };
