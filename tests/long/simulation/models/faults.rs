@@ -227,7 +227,9 @@ impl Faults {
             }
             ErrorKind::IllegalState { .. } => {
                 let is_unfinished = has_failure(&|failure| failure.errno == UNFINISHED_DELETION) || is_unavailable();
-                is_unfinished && error.to_string().contains("files of the deleted topic")
+                // An open completes the deletions of an earlier process, which needs syncs of the data directory.
+                let may_have_failed_at_open = lock(&self.0).failures.iter().any(|it| it.part == Part::Directory);
+                (is_unfinished || may_have_failed_at_open) && error.to_string().contains("files of the deleted topic")
             }
             ErrorKind::Io { .. } => self.disturbs_within(need, since, is_named),
             // These only pass on that a step has failed, or has waited for too long.

@@ -159,7 +159,7 @@ impl Space {
         // A program can always read the records of its earlier runs, until the first retention check, or until a writer lacks space.
         let is_protected = sent.at < self.opened
             && !self.may_have_lacked_space
-            && !(plan.has(Feature::FullDisk) && self.environment.faults.disturbs(Need::Everything, self.opened))
+            && !self.environment.faults.has_lacked_space()
             && self.opened < previous.last_seen
             && now.time < self.opened.time + plan.retention_interval
             && now < self.first_enforcement;
