@@ -143,6 +143,7 @@ impl LocalSend<'_> {
             let resource = match failure {
                 SendFailure::Rejected(error) => return Poll::Ready(Err(error)),
                 SendFailure::NeedsStoreSpace(size) => {
+                    self.core.write_batches_that_count_toward_store_limit();
                     let engine = Arc::clone(&self.core.engine);
                     let free = move || ensure_store_space(&engine, Some(engine.clock.instant()), size);
                     self.freeing_space = Some(self.core.engine.offload.run(free));

@@ -26,8 +26,8 @@ pub(crate) struct DiskUsage {
     total_appended_bytes: CachePadded<AtomicU64>,
     /// The size of the journal's files, which also counts toward the limit. A stale value is as harmless as for `bytes`.
     journal_bytes: AtomicU64,
-    /// The size of the batches that producers hold back to write them together. They count as stored. A stale value is as
-    /// harmless as for `bytes`.
+    /// The size of the batches that producers hold back to write them together. They count as stored, and count twice
+    /// between their append and their completion. That is as harmless as a stale value of `bytes`.
     deferred_bytes: AtomicU64,
     /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
     /// stale value, the server admits or rejects a producer wrongly at its limit.
@@ -143,7 +143,7 @@ impl DiskUsage {
         Some(DeferredBytes { usage: Arc::clone(self), len })
     }
 
-    fn deferred_bytes(&self) -> u64 {
+    pub(crate) fn deferred_bytes(&self) -> u64 {
         self.deferred_bytes.load(Ordering::Relaxed)
     }
 

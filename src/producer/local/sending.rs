@@ -267,6 +267,13 @@ impl ProducerCore {
         }
     }
 
+    /// Writes the deferred batches that take space in a full store, because only records in a log can be evicted or compacted.
+    pub(in crate::producer) fn write_batches_that_count_toward_store_limit(&self) {
+        if 0 < self.engine.topics.disk_usage().deferred_bytes() {
+            self.write_deferred_batches();
+        }
+    }
+
     /// Sends a record, failing instead of blocking.
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, txn) = self.check_record(record)?;
@@ -275,6 +282,7 @@ impl ProducerCore {
         if let Err(failure) = &placed
             && let SendFailure::NeedsStoreSpace(size) = **failure
         {
+            self.write_batches_that_count_toward_store_limit();
             match ensure_store_space(&self.engine, Some(self.engine.clock.instant()), size) {
                 Ok(()) => placed = self.enqueue(&mut attempt),
                 Err(error) => return self.finish_send(txn, Err(error)),
@@ -478,7 +486,10 @@ impl ProducerCore {
         match failure {
             SendFailure::Rejected(error) => Err(error),
             SendFailure::NeedsMemory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
-            SendFailure::NeedsStoreSpace(size) => ensure_store_space(&self.engine, deadline, size).map(|()| None),
+            SendFailure::NeedsStoreSpace(size) => {
+                self.write_batches_that_count_toward_store_limit();
+                ensure_store_space(&self.engine, deadline, size).map(|()| None)
+            }
             SendFailure::NeedsTopic(error) => {
                 let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };

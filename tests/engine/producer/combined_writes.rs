@@ -12,7 +12,7 @@ use thalweg::{
     StoreFullPolicy, TimestampType, TopicConfig,
 };
 
-use crate::support::tp;
+use crate::support::{block_on, tp};
 
 /// The number of records after which the load counts as sustained. Each record fills a batch.
 const WARM_UP: Offset = 20;
@@ -176,6 +176,23 @@ fn eviction_makes_room_for_a_large_record_beside_deferred_batches() {
     }
     other.send(ProducerRecord::new("large", &vec![0; LIMIT as usize / 10])).unwrap().wait().unwrap();
     assert!(0 < fixture.broker.partition(&thalweg::TopicPartition::new("other", 0)).unwrap().log_start().unwrap());
+}
+
+#[test]
+fn deferred_batches_are_evicted_if_nothing_else_can_be() {
+    let sends: [fn(&Producer, ProducerRecord<'_>) -> thalweg::Result<Ack>; 3] = [
+        |producer, record| producer.send(record),
+        |producer, record| producer.try_send(record).map_err(|refused| refused.error),
+        |producer, record| block_on(producer.send_async(record)),
+    ];
+    for send in sends {
+        let table = os().cleanup_policy(CleanupPolicy::Compact).min_compaction_lag(Duration::from_secs(3600));
+        let (fixture, other) = Fixture::with_limit(StoreFullPolicy::DropOldest, table);
+        let send_row = || other.send(ProducerRecord::new("other", &[0; RECORD_BYTES]).key("k")).and_then(Ack::wait);
+        while send_row().is_ok() {}
+        assert_eq!(fixture.log_end(), WARM_UP);
+        send(&fixture.producer, ProducerRecord::new("t", &[0; RECORD_BYTES])).unwrap().wait().unwrap();
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Under sustained load, a full batch waits briefly for the next ones, so that one system call writes them all.
 //!
 //! The kernel stores one large write faster than several small ones. A batch waits only while batches keep filling
-//! quickly, and never beyond `linger.ms`. A waiter, a flush and a lack of buffer memory end the wait at once.
+//! quickly, and never beyond `linger.ms`. A waiter, a flush and a lack of memory or space end the wait at once.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const DEFERRAL_TIME_MAX: Duration = Duration::from_millis(5);
 /// A batch that fills within this time is a sign of load.
 const FILL_TIME_MAX: Duration = Duration::from_millis(2);
 
-/// The load counts as sustained once consecutive batches of this many bytes have filled quickly.
+/// The load counts as sustained once batches of this many bytes have filled quickly.
 const SUSTAINED_LOAD_BYTES: Cap<usize> = Cap::new(256 << 10, 256);
 
 /// The state for deferring the writes of one queue.
