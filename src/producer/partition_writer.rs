@@ -5,7 +5,6 @@ use std::ops::Range;
 use super::local::accumulator::{BatchLimits, append_unbatched, encoding_error, push_record};
 use super::local::producer::LocalProducer;
 use super::local::sending::negative_error;
-use super::local::store_limit::ensure_store_space;
 use super::local::topic_queues::{TopicPartitionQueues, batch_limits};
 #[cfg(doc)]
 use super::producer::Producer;
@@ -247,7 +246,7 @@ impl PartitionWriter {
         let batch = self.builder.finish(limits.compression, limits.level).map_err(encoding_error)?;
         core.engine.topics.make_room();
         if !partition.log()?.has_space_for(batch, 0) {
-            ensure_store_space(&core.engine, core.max_block_deadline(), batch.len() as u64)?;
+            core.ensure_store_space(core.max_block_deadline(), batch.len() as u64)?;
         }
         let needs_fsync = partition.requires_fsync(requested)?;
         let mut appended = partition.append(batch, requested, needs_fsync);

@@ -2,7 +2,6 @@
 
 use super::local::producer::LocalProducer;
 use super::local::producer_core::ProducerCore;
-use super::local::store_limit::ensure_store_space;
 use super::partitioner::choose_partition;
 use super::producer::{Producer, dispatch};
 use crate::client_types::ProducerRecord;
@@ -89,7 +88,7 @@ impl ProducerCore {
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
         let usage = self.engine.topics.disk_usage();
         if !usage.has_space(size) {
-            ensure_store_space(&self.engine, self.max_block_deadline(), size)?;
+            self.ensure_store_space(self.max_block_deadline(), size)?;
         }
         self.engine.deferred_appends.finish(record.topic);
         self.engine.jobs.schedule(record, partition, at, None)

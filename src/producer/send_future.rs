@@ -9,7 +9,7 @@ use super::ack::Ack;
 use super::local::memory::{BufferReservation, MemoryWait};
 use super::local::producer_core::ProducerCore;
 use super::local::sending::{SendAttempt, SendFailure};
-use super::local::store_limit::ensure_store_space;
+use super::local::store_limit::free_store_space;
 use super::local::transaction_manager::TxnNumber;
 use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
@@ -145,7 +145,8 @@ impl LocalSend<'_> {
                 SendFailure::NeedsStoreSpace(size) => {
                     self.core.write_batches_that_count_toward_store_limit();
                     let engine = Arc::clone(&self.core.engine);
-                    let free = move || ensure_store_space(&engine, Some(engine.clock.instant()), size);
+                    let free =
+                        move || free_store_space(&engine, Some(engine.clock.instant()), size, &|| engine.check_open());
                     self.freeing_space = Some(self.core.engine.offload.run(free));
                     continue;
                 }

@@ -147,8 +147,8 @@ impl StoreLimit {
         len: u64,
     ) -> Result<()> {
         let is_compacted = |it: &Arc<Partition>| it.log().is_ok_and(|log| log.config().get_cleanup_policy().compacts());
-        let fits_in_reserve = engine.topics.disk_usage().has_space_for_tombstones(self.overhead(engine) + len);
-        if fits_in_reserve && partitions.iter().all(is_compacted) { Ok(()) } else { self.make_space(engine, len) }
+        let fits_in_reserve = || engine.topics.disk_usage().admit_tombstones(len, self.overhead(engine));
+        if partitions.iter().all(is_compacted) && fits_in_reserve() { Ok(()) } else { self.make_space(engine, len) }
     }
 
     /// Frees space if necessary, which blocks, and fails with `StoreFull` unless `len` more bytes of batches then fit.

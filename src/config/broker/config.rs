@@ -117,7 +117,7 @@ pub enum StoreFullPolicy {
     /// The record is rejected with [`StoreFull`](crate::ErrorKind::StoreFull).
     #[default]
     Refuse,
-    /// `send` blocks until records are deleted. If the broker closes or the producer's `max.block.ms` expires first,
+    /// `send` blocks until records are deleted. If the producer or the broker closes, or `max.block.ms` expires first,
     /// the record is rejected. If the sending thread is also the one that deletes records, nothing frees space while it
     /// waits.
     Block,

@@ -540,7 +540,7 @@ settings! {
         /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
         /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
         /// progress. Their topic is compacted and stays small. Tombstones of compacted topics, and results that are larger than their jobs, may
-        /// exceed the limit by a sixteenth, or by 4 KiB if that is more.
+        /// add a sixteenth of the limit to a full store, or 4 KiB if that is more.
         ///
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.

@@ -9,9 +9,11 @@ use crate::types::Offset;
 
 impl Log {
     /// Returns whether an encoded batch fits within `store.max.bytes`, if `overhead` bytes of other files count too.
+    /// Tombstones take their space from a reserve, so call this once for each batch.
     pub(crate) fn has_space_for(&self, batch: &[u8], overhead: u64) -> bool {
-        let (usage, bytes) = (&self.context.disk_usage, overhead.saturating_add(batch.len() as u64));
-        usage.has_space(bytes) || usage.has_space_for_tombstones(bytes) && self.only_deletes(batch)
+        let (usage, len) = (&self.context.disk_usage, batch.len() as u64);
+        usage.has_space(overhead.saturating_add(len))
+            || self.only_deletes(batch) && usage.admit_tombstones(len, overhead)
     }
 
     /// Returns whether all records of an encoded batch are tombstones that free space in this log. In an internal topic that is not

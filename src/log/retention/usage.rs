@@ -8,8 +8,12 @@ use crate::segment::ReaderLivenessToken;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Timestamp, TopicPartition, duration_from_millis};
 
-/// Tombstones may exceed the limit by a sixteenth, or by this many bytes if that is more.
 const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
+
+/// Returns how many bytes tombstones may add to a store that has reached `limit`.
+fn tombstone_reserve_bytes(limit: u64) -> u64 {
+    (limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN)
+}
 
 /// The total size of all logs in a data directory, shared by those logs.
 ///
@@ -29,6 +33,7 @@ pub(crate) struct DiskUsage {
     /// The size of the batches that producers hold back to write them together. They count as stored, and count twice
     /// between their append and their completion. That is as harmless as a stale value of `bytes`.
     deferred_bytes: AtomicU64,
+    tombstone_reserve: Mutex<TombstoneReserve>,
     /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
     /// stale value, the server admits or rejects a producer wrongly at its limit.
     producer_states: AtomicUsize,
@@ -60,6 +65,14 @@ pub(crate) struct DiskUsage {
     /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
     /// compaction. A stale value only delays expiry.
     retention_clock_time: Mutex<Option<Timestamp>>,
+}
+
+/// What tombstones have taken since the store was last below its limit.
+#[derive(Debug, Default)]
+struct TombstoneReserve {
+    used_bytes: u64,
+    /// The size that they have brought the store to. Space that is freed below it can be used again.
+    store_bytes_max: u64,
 }
 
 /// Counts a batch toward the limit until it is dropped.
@@ -147,15 +160,24 @@ impl DiskUsage {
         self.deferred_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether `size` more bytes of tombstones fit within the limit and their reserve.
-    pub(crate) fn has_space_for_tombstones(&self, size: u64) -> bool {
-        let with_reserve = |limit: u64| limit.saturating_add((limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN));
-        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= with_reserve(limit))
+    /// Returns whether `size` bytes of tombstones fit beside `other_bytes` that are not counted yet, and takes them from their reserve
+    /// if the store is full. Open batches, commits and a lowered limit can leave the store far above its limit. They do not use up
+    /// the reserve, because a compacted topic has no other way out.
+    pub(crate) fn admit_tombstones(&self, size: u64, other_bytes: u64) -> bool {
+        let total = self.counted_bytes().saturating_add(other_bytes).saturating_add(size);
+        let Some(limit) = self.limit_bytes.filter(|limit| *limit < total) else { return true };
+        let mut reserve = self.tombstone_reserve.lock();
+        if reserve.used_bytes.saturating_add(size) <= tombstone_reserve_bytes(limit) {
+            reserve.used_bytes += size;
+            reserve.store_bytes_max = reserve.store_bytes_max.max(total);
+        }
+        total <= reserve.store_bytes_max.max(limit.saturating_add(tombstone_reserve_bytes(limit)))
     }
 
-    /// Returns whether a job's result of `size` bytes fits. Results leave half of that reserve to tombstones.
+    /// Returns whether a job's result of `size` bytes fits. Results may exceed the limit by half as much as tombstones.
     pub(crate) fn has_space_for_result(&self, size: u64) -> bool {
-        self.has_space_for_tombstones(size.saturating_add(self.limit_bytes.map_or(0, |limit| limit / 32)))
+        let with_reserve = |limit: u64| limit.saturating_add(tombstone_reserve_bytes(limit) - limit / 32);
+        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= with_reserve(limit))
     }
 
     pub(crate) fn bytes_with_journal(&self) -> u64 {
@@ -304,6 +326,9 @@ impl DiskUsage {
     pub(in crate::log) fn remove(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if self.limit_bytes.is_some() {
+            if self.has_space(0) {
+                *self.tombstone_reserve.lock() = TombstoneReserve::default();
+            }
             self.wake_all();
         }
     }

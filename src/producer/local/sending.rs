@@ -7,7 +7,6 @@ use super::accumulator::{DirectAppend, PartitionQueue, PushResult};
 use super::batch::SentBatch;
 use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
-use super::store_limit::ensure_store_space;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::TxnNumber;
 use crate::client_types::ProducerRecord;
@@ -267,23 +266,15 @@ impl ProducerCore {
         }
     }
 
-    /// Writes the deferred batches that take space in a full store, because only records in a log can be evicted or compacted.
-    pub(in crate::producer) fn write_batches_that_count_toward_store_limit(&self) {
-        if 0 < self.engine.topics.disk_usage().deferred_bytes() {
-            self.write_deferred_batches();
-        }
-    }
-
     /// Sends a record, failing instead of blocking.
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, txn) = self.check_record(record)?;
         let mut attempt = SendAttempt::new(record, timestamp, txn);
         let mut placed = self.enqueue(&mut attempt);
-        if let Err(failure) = &placed
+        while let Err(failure) = &placed
             && let SendFailure::NeedsStoreSpace(size) = **failure
         {
-            self.write_batches_that_count_toward_store_limit();
-            match ensure_store_space(&self.engine, Some(self.engine.clock.instant()), size) {
+            match self.ensure_store_space(Some(self.engine.clock.instant()), size) {
                 Ok(()) => placed = self.enqueue(&mut attempt),
                 Err(error) => return self.finish_send(txn, Err(error)),
             }
@@ -402,9 +393,10 @@ impl ProducerCore {
         }
         let usage = self.engine.topics.disk_usage();
         if usage.limit_bytes().is_some() {
-            let bytes = size as u64 + queue.uncounted_bytes();
+            let backlog = queue.uncounted_bytes();
+            let bytes = size as u64 + backlog;
             let is_tombstone = record.value.is_none() && queues.limits.needs_key();
-            let fits = if is_tombstone { usage.has_space_for_tombstones(bytes) } else { usage.has_space(bytes) };
+            let fits = if is_tombstone { usage.admit_tombstones(size as u64, backlog) } else { usage.has_space(bytes) };
             if !fits {
                 return Err(Box::new(SendFailure::NeedsStoreSpace(bytes)));
             }
@@ -486,10 +478,7 @@ impl ProducerCore {
         match failure {
             SendFailure::Rejected(error) => Err(error),
             SendFailure::NeedsMemory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
-            SendFailure::NeedsStoreSpace(size) => {
-                self.write_batches_that_count_toward_store_limit();
-                ensure_store_space(&self.engine, deadline, size).map(|()| None)
-            }
+            SendFailure::NeedsStoreSpace(size) => self.ensure_store_space(deadline, size).map(|()| None),
             SendFailure::NeedsTopic(error) => {
                 let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };

@@ -162,6 +162,44 @@ fn tombstones_stay_within_their_reserve() {
 }
 
 #[test]
+fn tombstones_free_a_table_that_open_batches_have_pushed_far_beyond_the_limit() {
+    for reopens in [false, true] {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let mut broker = Limit::Store.open(&disk, &store, MIB);
+        broker.create_topic("table", 8, table()).unwrap();
+        let producer =
+            broker.producer(ProducerConfig::new().batch_size(MIB as usize).linger(Duration::from_secs(60))).unwrap();
+        (0..300u32).for_each(|key| {
+            producer.send(ProducerRecord::new("table", &LINE).key(&key.to_be_bytes())).unwrap().detach()
+        });
+        producer.close().unwrap();
+        assert!(2 * MIB < broker.stats().bytes);
+        if reopens {
+            broker.close().unwrap();
+            broker = Limit::Store.open(&disk, &store, MIB);
+        }
+        let producer = impatient_producer(&broker);
+        (0..300).for_each(|key| remove(&producer, key).unwrap());
+        put_or_repeat(&producer, "table", 0, &LINE).unwrap();
+    }
+}
+
+#[test]
+fn tombstones_add_at_most_their_reserve_to_a_store_whose_limit_was_lowered() {
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+    let broker = Limit::Store.open(&disk, &store, 2 * MIB);
+    broker.create_topic("table", 1, table()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
+    fill(&impatient_producer(&broker), "t", 0);
+    broker.close().unwrap();
+    let broker = Limit::Store.open(&disk, &store, MIB);
+    let (producer, before) = (impatient_producer(&broker), broker.stats().bytes);
+    let send = |number: u32| producer.send(ProducerRecord::tombstone("table", &format!("{number:01000}")))?.wait();
+    let count = (0..1000).filter(|number| send(*number).is_ok()).count();
+    assert!(50 < count && broker.stats().bytes <= before + MIB / 16 + 1000, "{count}");
+}
+
+#[test]
 fn application_can_give_up_all_kinds_of_data_without_any_space() {
     for limit in [Limit::Store, Limit::Disk] {
         let (disk, store) = (SimulatedDisk::new(), TestDir::new());

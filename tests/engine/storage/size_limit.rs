@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
+use thalweg::simulation::SimulatedDisk;
 use thalweg::{Ack, Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, Producer, ProducerConfig};
 use thalweg::{ProducerRecord, Result, StoreFullPolicy, TopicConfig, TopicPartition};
 
-use crate::support::{TestDir, all_values, consumer, no_fsync, poll_values, tp};
+use crate::support::{TestDir, all_values, consumer, in_virtual_time, no_fsync, poll_values, tp};
 
 const LIMIT: u64 = 20_000;
 
@@ -164,6 +166,23 @@ fn blocked_sender_fails_when_broker_closes() {
         }
         broker.close().unwrap();
         assert_eq!(sent.join().unwrap().kind(), &ErrorKind::Closed);
+    });
+}
+
+#[test]
+fn blocked_sender_fails_when_its_producer_closes() {
+    in_virtual_time(|| {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let broker = disk.open_broker_with_threads(store.dir.path(), limited(StoreFullPolicy::Block)).unwrap();
+        broker.create_topic("t", 1, small()).unwrap();
+        assert_full(&fill(&unbatched_producer(&broker, Duration::ZERO), "t"), &broker);
+        let producer = unbatched_producer(&broker, Duration::from_secs(10));
+        thread::scope(|scope| {
+            let sent = scope.spawn(|| send(&producer, "t", 5).and_then(Ack::wait).unwrap_err());
+            thread::sleep(Duration::from_secs(1));
+            producer.close().unwrap();
+            assert_eq!(sent.join().unwrap().kind(), &ErrorKind::Closed);
+        });
     });
 }
 

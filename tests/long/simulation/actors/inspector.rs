@@ -34,9 +34,6 @@ const BATCH_OVERHEAD_BYTES: u64 = 75;
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
 
-/// The bytes by which tombstones may exceed a small `store.max.bytes`.
-const TOMBSTONE_RESERVE_BYTES: u64 = 4096;
-
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
@@ -242,11 +239,10 @@ impl Actors<'_> {
             Ok(()) => {
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
                 let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
-                let reserve = if is_tombstone { TOMBSTONE_RESERVE_BYTES } else { 0 };
-                (is_tombstone && limit < before.bytes.min(after.bytes))
-                    .then(|| reach("a full store admits a tombstone"));
+                let freed_bytes = after.appended_bytes.wrapping_sub(after.bytes);
+                let fits_in_reserve = || is_tombstone && self.process.models().space.admit_tombstone(freed_bytes);
                 assert!(
-                    before.bytes.min(after.bytes) <= limit + reserve || has_freed || may_await_topic,
+                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic || fits_in_reserve(),
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

@@ -16,6 +16,9 @@ use super::{Environment, Restart};
 use crate::history::Moment;
 use crate::plan::Feature;
 
+/// The reserve of a small store has 4 KiB, and a tombstone takes at least 16 bytes of it.
+const TOMBSTONES_IN_RESERVE_MAX: usize = 256;
+
 /// The free time that maintenance may take beyond its interval.
 const SLACK: Duration = Duration::from_millis(1500);
 
@@ -74,6 +77,8 @@ pub(crate) struct Space {
     may_have_lacked_space: bool,
     /// The writes under `store.max.bytes`, and those of them that have found the store at its limit.
     write_counts: [usize; 2],
+    /// How many bytes this process had freed when its full store last admitted a tombstone, and how many it has admitted without freeing any.
+    admitted_tombstones: (u64, usize),
 }
 
 impl Space {
@@ -91,11 +96,21 @@ impl Space {
             may_have_been_full,
             may_have_lacked_space,
             write_counts,
+            admitted_tombstones: (0, 0),
         }
     }
 
     pub(crate) fn on_open(&mut self, start: Moment) {
         (self.opened, self.first_enforcement, self.may_have_lacked_space) = (start, Moment::NEVER, false);
+        self.admitted_tombstones = (0, 0);
+    }
+
+    /// Counts a tombstone that a full store has admitted, and returns whether their reserve had room for it.
+    pub(crate) fn admit_tombstone(&mut self, freed_bytes: u64) -> bool {
+        reach("a full store admits a tombstone");
+        let (freed_before, count) = self.admitted_tombstones;
+        self.admitted_tombstones = (freed_bytes, if freed_before == freed_bytes { count + 1 } else { 1 });
+        self.admitted_tombstones.1 <= TOMBSTONES_IN_RESERVE_MAX
     }
 
     pub(crate) fn on_enforcement(&mut self, now: Moment) {
