@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 use thalweg::simulation::SyncPoint;
 
-use crate::aims::{Aim, Site, VARIANTS};
+use crate::aims::{Aim, Interruption, Side, Site, VARIANTS};
 use crate::plan::Feature::{self, *};
 use crate::run::run;
 use crate::search_size::{is_full_search, is_long_search, search_size};
@@ -71,6 +71,19 @@ const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
     ]
 };
 
+/// The way in which each round of a long enumeration interrupts all sites. A kill or an error just before a sync leaves the most
+/// unsynced state to the next process, and no branch does that. So these come first, and are tried in two histories.
+const ROUNDS: [(Side, Interruption); 8] = [
+    (Side::Before, Interruption::Kill),
+    (Side::Before, Interruption::Error),
+    (Side::Before, Interruption::PowerCut),
+    (Side::Before, Interruption::Kill),
+    (Side::After, Interruption::Error),
+    (Side::After, Interruption::PowerCut),
+    (Side::Before, Interruption::Error),
+    (Side::After, Interruption::Kill),
+];
+
 /// For each site, the seeds that reach it, and how often they do.
 type Histories = BTreeMap<Site, Vec<(u64, usize)>>;
 
@@ -103,7 +116,7 @@ fn histories() -> &'static Histories {
     })
 }
 
-/// Each round interrupts every site once, in a way that depends on both. Six rounds try all ways.
+/// Each round interrupts every site once. The short search has one round, in which the ways take turns.
 #[test]
 fn interrupted_syncs_keep_all_promises() {
     let mut variables = Variables::read(1);
@@ -123,10 +136,11 @@ fn interrupted_syncs_keep_all_promises() {
     for number in 0..runs {
         let (round, index) = (number / sites.len(), number % sites.len());
         let (site, reaching) = sites[index];
-        let (side, interruption) = VARIANTS[(round + index) % VARIANTS.len()];
+        let (side, interruption) =
+            if variables.has_seeds { ROUNDS[round % ROUNDS.len()] } else { VARIANTS[index % VARIANTS.len()] };
         let (seed, count) = reaching[(round + index) % reaching.len()];
         // The first and the last sync at a site are often the only ones of their kind.
-        let skip = [0, count - 1, 0, number % count][round / 2 % 4];
+        let skip = [0, count - 1, 0, number % count][(round + index) % 4];
         let aim = Some(Aim { site: Some(*site), skip, side, interruption });
         let report = run(Scenario { aim, ..scenario(seed) });
         variables.judge(&report, " interrupted_syncs");

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use thalweg::{Error, ErrorKind, FetchOptions, ProducerRecord};
+use thalweg::producer::ScheduledId;
+use thalweg::{Error, ErrorKind, FetchOptions, ProducerRecord, Result};
 
 use super::Actors;
 use crate::known_faults::KnownFault;
@@ -10,7 +11,7 @@ use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::models::topics::{Place, SCHEDULE_TARGET, TOPICS, partition_name};
 use crate::plan::Feature;
-use crate::random::{below, pick, recent_index};
+use crate::random::{below, one_in, pick, recent_index};
 
 const TARGET: Place = (SCHEDULE_TARGET, 0);
 
@@ -20,47 +21,66 @@ const DELAY_MAX_MS: i64 = 5000;
 /// look like a busy loop.
 const ENTRIES_MAX_IF_LOWERED: usize = 200;
 
+const ENTRIES_PER_WAIT_MAX: usize = 12;
+
 impl Actors<'_> {
     pub(super) fn schedule(&self, _: usize) {
-        let (process, producer, mut ids) = (self.process, self.producer.as_ref().unwrap(), Vec::new());
+        let (process, mut ids) = (self.process, Vec::new());
         let mut step = || {
             match (below(8), recent_index(ids.len())) {
-                (0..4, Some(index)) => {
-                    for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
-                        process.models().schedule.begin_cancel(number);
-                        let cancel = || self.broker.cancel_scheduled(id);
-                        // A record that is no longer in the schedule may have been a job.
-                        let need = if process.plan.has_jobs { Need::Everything } else { Need::Schedule };
-                        let is_cancelled = process.call(need, format!("cancel entry#{number}"), cancel)?;
-                        process.models().schedule.end_cancel(number, is_cancelled, process.now());
-                    }
-                }
+                (0..4, Some(index)) => self.cancel_entries(ids[index..].iter().cycle().take(pick(&[1, 1, 10])))?,
                 _ if process.plan.may_lower_caps() && ENTRIES_MAX_IF_LOWERED <= ids.len() => return None,
                 _ => {
                     if process.plan.sometimes(Feature::Suspends, 2) {
                         process.note("* an hour passes");
                         process.clock().jump(3_600_000, process.now());
                     }
-                    let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
-                    let number = process.models().schedule.add(due, process.now());
-                    let value = number.to_string();
-                    let schedule = || producer.schedule(ProducerRecord::new(TOPICS[TARGET.0], &value), due)?.wait();
-                    if self.has_store_limit() {
-                        self.note_store_usage(self.broker.stats().bytes);
+                    let added = self.schedule_entries(if one_in(10) { ENTRIES_PER_WAIT_MAX } else { 1 })?;
+                    ids.extend(&added);
+                    if 1 < added.len() && one_in(2) {
+                        self.cancel_entries(added.iter())?;
                     }
-                    let is_full =
-                        |error: &Error| matches!(error.kind(), ErrorKind::StoreFull { .. }) && self.has_store_limit();
-                    let id = process
-                        .try_call(Need::Schedule, format!("schedule entry#{number}"), is_full, schedule)?
-                        .ok()?;
-                    ids.push((number, id));
-                    process.models().schedule.acknowledge(number, process.now());
                 }
             }
             Some(())
         };
         // Only a burst fills the index of the schedule before its entries are due.
         self.repeat(|| (0..pick(&[1, 1, 1, 12])).try_for_each(|_| step()));
+    }
+
+    /// Schedules `count` records for one time before it waits for them, so that they share a sync and reach the wheel together.
+    fn schedule_entries(&self, count: usize) -> Option<Vec<(usize, ScheduledId)>> {
+        let (process, producer) = (self.process, self.producer.as_ref().unwrap());
+        let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
+        let numbers = Vec::from_iter((0..count).map(|_| process.models().schedule.add(due, process.now())));
+        let schedule = |number: &usize| {
+            if self.has_store_limit() {
+                self.note_store_usage(self.broker.stats().bytes);
+            }
+            producer.schedule(ProducerRecord::new(TOPICS[TARGET.0], &number.to_string()), due)
+        };
+        let schedule_all = || {
+            let acks = numbers.iter().map(schedule).collect::<Result<Vec<_>>>()?;
+            acks.into_iter().map(|ack| ack.wait()).collect::<Result<Vec<_>>>()
+        };
+        let is_full = |error: &Error| matches!(error.kind(), ErrorKind::StoreFull { .. }) && self.has_store_limit();
+        let names = String::from_iter(numbers.iter().map(|number| format!(" entry#{number}")));
+        let ids = process.try_call(Need::Schedule, format!("schedule{names}"), is_full, schedule_all)?.ok()?;
+        numbers.iter().for_each(|number| process.models().schedule.acknowledge(*number, process.now()));
+        Some(numbers.into_iter().zip(ids).collect())
+    }
+
+    fn cancel_entries<'e>(&self, entries: impl Iterator<Item = &'e (usize, ScheduledId)>) -> Option<()> {
+        let process = self.process;
+        for &(number, id) in entries {
+            process.models().schedule.begin_cancel(number);
+            // A record that is no longer in the schedule may have been a job.
+            let need = if process.plan.has_jobs { Need::Everything } else { Need::Schedule };
+            let is_cancelled =
+                process.call(need, format!("cancel entry#{number}"), || self.broker.cancel_scheduled(id))?;
+            process.models().schedule.end_cancel(number, is_cancelled, process.now());
+        }
+        Some(())
     }
 
     /// Reads each record as soon as it is delivered, so that an early one is noticed.
