@@ -3,8 +3,10 @@
 //!
 //! - `full_rate`: the sender never pauses. This is a criterion benchmark.
 //! - `latency`: the sender keeps to a tenth and to half of that rate. A record counts from the time at which it was due until its poll.
-//! - `retention`: 20 GiB pass through a topic that keeps 4 GiB. The sender waits for the consumer after each tenth, and prints its rate.
-//! - `catch_up`: at a tenth of the rate, a second group reads 2 GiB from the start, which are not in the page cache.
+//! - `retention`: 20 GiB pass through a topic that keeps 4 GiB. After each tenth, a bare loop writes and syncs as many bytes
+//!   in files, and deletes its oldest ones.
+//! - `catch_up`: at a tenth of the rate, a second group reads 2 GiB from the start, which are not in the page cache. For
+//!   comparison, a plain `read` of the same files follows.
 //!
 //! Name one of the last three to run it, because they do not use criterion: `cargo bench -p thalweg-benches --bench pipeline -- latency`.
 
@@ -15,6 +17,8 @@
 mod support;
 
 use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -68,9 +72,27 @@ fn retention() {
     let (partitions, len, tenth) = (16, 1000, size(2 << 30, 100_000) / 1000);
     let config = TopicConfig::new().retention_bytes(Some((4 << 30) / partitions as u64));
     let mut pipeline = Pipeline::new(partitions, len, config);
-    for _ in 0..10 {
+    let bare_directory = directory();
+    for number in 0..10 {
         let rate = tenth as f64 / pipeline.run(tenth, None).time.as_secs_f64();
-        println!("{rate:.0} records/s, {} MiB in the directory", pipeline.broker.stats().bytes >> 20);
+        let bare_time = support::time(|| write_files(bare_directory.path(), number, tenth * len as u64));
+        let bare_rate = tenth as f64 / bare_time.as_secs_f64();
+        let mebibytes = pipeline.broker.stats().bytes >> 20;
+        println!("{rate:.0} records/s, {:.2} of the bare loop, {mebibytes} MiB in the directory", rate / bare_rate);
+    }
+}
+
+/// Writes `bytes` to the files of one round, and deletes those of the round before the previous one.
+fn write_files(directory: &Path, round: u64, bytes: u64) {
+    const FILES: u64 = 16;
+    let (piece, path) =
+        (vec![7; size(4 << 20, 1000)], |round: u64, file: u64| directory.join(format!("{round}-{file}")));
+    for number in 0..FILES {
+        let mut file = File::create(path(round, number)).unwrap();
+        for _ in 0..bytes / FILES / piece.len() as u64 {
+            file.write_all(&piece).and_then(|()| file.sync_data()).unwrap();
+        }
+        round.checked_sub(2).inspect(|old| fs::remove_file(path(*old, number)).unwrap());
     }
 }
 
@@ -82,15 +104,22 @@ fn catch_up() {
         let [p50, p99] = pipeline.run(size((2.0 * rate) as u64, 100), Some(rate)).latencies_ms();
         pipeline = pipeline.reopened_with_cold_cache();
         let mut late = subscribe(&pipeline.broker, &format!("late-{round}"));
-        let (beside, time) = thread::scope(|scope| {
-            let reading = scope.spawn(move || support::time(|| read(&mut late, backlog, |_| {})));
-            (pipeline.run(size((2.0 * rate) as u64, 100), Some(rate)), reading.join().unwrap())
-        });
-        let [beside_p50, beside_p99] = beside.latencies_ms();
-        println!(
-            "{rate:.0} records/s: p50 / p99 {p50:.1} / {p99:.1} ms alone, {beside_p50:.1} / {beside_p99:.1} ms beside a group that \
-             catches up in {time:.1?}"
-        );
+        let beside_group = pipeline.run_beside(rate, move || read(&mut late, backlog, |_| {}));
+        pipeline = pipeline.reopened_with_cold_cache();
+        let files = pipeline.files();
+        let beside_read = pipeline.run_beside(rate, move || read_files(&files, backlog * len as u64));
+        println!("{rate:.0} records/s: p50 / p99 {p50:.1} / {p99:.1} ms alone");
+        for (name, (run, time)) in [("a group", beside_group), ("a plain read", beside_read)] {
+            let [p50, p99] = run.latencies_ms();
+            println!("  {p50:.1} / {p99:.1} ms beside {name} that takes {time:.1?}");
+        }
+    }
+}
+
+/// Reads the first `bytes` of the files, taken together.
+fn read_files(paths: &[PathBuf], mut bytes: u64) {
+    for file in paths.iter().filter_map(|path| File::open(path).ok()) {
+        bytes -= io::copy(&mut BufReader::with_capacity(1 << 20, file).take(bytes), &mut io::sink()).unwrap();
     }
 }
 
@@ -131,19 +160,31 @@ impl Pipeline {
         Pipeline { consumer: join(&broker), broker, value_len, directory }
     }
 
+    /// Returns the files of all partitions.
+    fn files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.directory.path()).unwrap().flatten();
+        let partitions = entries.filter_map(|entry| fs::read_dir(entry.path()).ok());
+        partitions.flatten().flatten().map(|file| file.path()).collect()
+    }
+
     fn reopened_with_cold_cache(self) -> Self {
+        let files = self.files();
         let Pipeline { consumer, broker, value_len, directory } = self;
         consumer.close().unwrap();
         broker.close().unwrap(); // mapped pages cannot be evicted
-        for partition in
-            fs::read_dir(directory.path()).unwrap().flatten().filter_map(|entry| fs::read_dir(entry.path()).ok())
-        {
-            partition
-                .flatten()
-                .for_each(|file| fadvise(File::open(file.path()).unwrap(), 0, None, Advice::DontNeed).unwrap());
+        for file in files.iter().filter_map(|path| File::open(path).ok()) {
+            fadvise(file, 0, None, Advice::DontNeed).unwrap();
         }
         let broker = Broker::open(directory.path()).unwrap();
         Pipeline { consumer: join(&broker), broker, value_len, directory }
+    }
+
+    /// Runs at `rate` for two seconds while another thread does `work`. Also returns the time of that work.
+    fn run_beside(&mut self, rate: f64, work: impl FnOnce() + Send) -> (Run, Duration) {
+        thread::scope(|scope| {
+            let working = scope.spawn(|| support::time(work));
+            (self.run(size((2.0 * rate) as u64, 100), Some(rate)), working.join().unwrap())
+        })
     }
 
     /// Sends and polls `count` records, at `rate` records per second or else without pause. A record's key is its number.
