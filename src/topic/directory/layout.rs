@@ -15,7 +15,7 @@ use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::entries::{
     CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE,
-    TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY, topic_file_name,
+    SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY, topic_file_name,
 };
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, DiskUsage, JournalContext, Log, LogContext, LossRecorder};
@@ -390,6 +390,7 @@ pub(super) fn is_written_by_partition_creation(entry: &DiskEntry) -> bool {
     ];
     let is_own_name = PARTITION_CREATION_FILE_NAMES.contains(&entry.name.as_str());
     let is_index = entry.name.ends_with(".index") || entry.name.ends_with(".timeindex");
-    !entry.is_dir
-        && (is_own_name || (is_index && entry.len == 0) || (entry.name == "00000000000000000000.log" && entry.len == 0))
+    // Recovery replaces even such a segment with a copy if its sync fails.
+    let is_segment = ["00000000000000000000.log", SEGMENT_COPY_TEMP_FILE_NAME].contains(&entry.name.as_str());
+    !entry.is_dir && (is_own_name || (is_index || is_segment) && entry.len == 0)
 }

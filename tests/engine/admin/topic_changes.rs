@@ -156,6 +156,19 @@ fn directories_of_interrupted_create_partitions_are_removed() {
 }
 
 #[test]
+fn unfinished_partition_is_removed_after_recovery_has_begun_to_copy_its_segment() {
+    let store = TestDir::new();
+    store.open_with_topic(1, no_fsync()).close().unwrap();
+    fs::create_dir(store.dir.path().join("t-1")).unwrap();
+    for name in ["00000000000000000000.log", "thalweg-segment.tmp"] {
+        fs::write(store.dir.path().join("t-1").join(name), "").unwrap();
+    }
+    let broker = store.open();
+    assert_eq!(broker.recovery().removed, ["t-1"]);
+    broker.create_partitions("t", 2).unwrap();
+}
+
+#[test]
 fn topic_deletion_leaves_no_state_behind() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync().internal_segment_bytes(500));
