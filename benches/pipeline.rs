@@ -179,8 +179,9 @@ impl Pipeline {
         Pipeline { consumer: join(&broker), broker, value_len, directory }
     }
 
-    /// Runs at `rate` for two seconds while another thread does `work`. Also returns the time of that work.
+    /// Runs at `rate` for two seconds. Once the pipeline is under way, another thread does `work`. Also returns the time of that work.
     fn run_beside(&mut self, rate: f64, work: impl FnOnce() + Send) -> (Run, Duration) {
+        self.run(size((0.5 * rate) as u64, 100), Some(rate));
         thread::scope(|scope| {
             let working = scope.spawn(|| support::time(work));
             (self.run(size((2.0 * rate) as u64, 100), Some(rate)), working.join().unwrap())
