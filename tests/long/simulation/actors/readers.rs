@@ -196,11 +196,17 @@ impl Actors<'_> {
     /// Checks the offset that a new process would replay for a group of transactions.
     fn follow_offset(&self, reader: &ReadOnlyBroker, group: &str) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
+        // After a failed creation of the offsets topic, the owner replaces it, perhaps during this read.
+        let is_replaced = |error: &Error| {
+            matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+                && process.is_disturbed(Need::Offsets, start)
+        };
+        let read = || match reader.group(group) {
+            Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Ok(None),
+            found => Ok(found?.offsets.iter().find_map(|it| it.committed.as_ref()?.metadata().parse().ok())),
+        };
         let found =
-            process.call(Need::Everything, format!("follow the offset of {group}"), || match reader.group(group) {
-                Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Ok(None),
-                found => Ok(found?.offsets.iter().find_map(|it| it.committed.as_ref()?.metadata().parse().ok())),
-            })?;
+            process.try_call(Need::Everything, format!("follow the offset of {group}"), is_replaced, read)?.ok()?;
         process.models().logs.check_transactional_offset(group, found, start);
         Some(())
     }
