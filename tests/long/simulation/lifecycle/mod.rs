@@ -162,8 +162,7 @@ impl Machine {
             let name = damaged.file.file_name().unwrap().to_str().unwrap();
             assert!(FILES_THAT_CRASHES_TEAR.contains(&name), "D14: a crash has damaged {name}: {recovery}");
         }
-        for name in recovery.failed.iter().filter_map(Error::partition) {
-            let part = Part::Partition(name.topic().to_owned(), name.partition());
+        for part in recovery.failed.iter().filter_map(|error| partition_of(error, &self.data)) {
             process.faults().set_unreadable(part, process.models().logs.has_transactional_offsets());
         }
         assert!(recovery.possible_losses.is_empty(), "D14: a crash is reported as a possible loss: {recovery}");
@@ -397,6 +396,12 @@ impl Machine {
         self.disk = SimulatedDisk::after(&survived);
         true
     }
+}
+
+/// Returns the partition that `error` names, either directly or by one of its files in the directory `data`.
+fn partition_of(error: &Error, data: &Path) -> Option<Part> {
+    let by_name = error.partition().map(|name| Part::Partition(name.topic().to_owned(), name.partition()));
+    by_name.or_else(|| Some(Part::of(error.file()?, data)).filter(|part| matches!(part, Part::Partition(..))))
 }
 
 /// Prefers the loss of everything, which shows a missing sync most often.
