@@ -539,8 +539,8 @@ settings! {
         ///
         /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
         /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
-        /// progress. Their topic is compacted and stays small. Tombstones of compacted topics, and results that are larger than their jobs, may
-        /// add a sixteenth of the limit to a full store, or 4 KiB if that is more.
+        /// progress. Their topic is compacted and stays small. Tombstones of compacted topics may add a sixteenth of the limit to a
+        /// full store, or 4 KiB if that is more. Results that are larger than their jobs may exceed the limit by a 32nd.
         ///
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.

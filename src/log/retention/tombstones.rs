@@ -11,7 +11,8 @@ impl Log {
     /// Returns whether an encoded batch fits within `store.max.bytes`, if `overhead` bytes of other files count too.
     /// Tombstones take their space from a reserve, so call this once for each batch.
     pub(crate) fn has_space_for(&self, batch: &[u8], overhead: u64) -> bool {
-        let (usage, len) = (&self.context.disk_usage, batch.len() as u64);
+        let usage = &self.context.disk_usage;
+        let len = batch.len() as u64;
         usage.has_space(overhead.saturating_add(len))
             || self.only_deletes(batch) && usage.admit_tombstones(len, overhead)
     }

@@ -67,7 +67,7 @@ pub(crate) struct DiskUsage {
     retention_clock_time: Mutex<Option<Timestamp>>,
 }
 
-/// What tombstones have taken since the store was last below its limit.
+/// The part of their reserve that tombstones have used since the store was last below its limit.
 #[derive(Debug, Default)]
 struct TombstoneReserve {
     used_bytes: u64,

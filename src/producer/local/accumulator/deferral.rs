@@ -38,7 +38,8 @@ impl WriteDeferral {
     /// Counts a full batch of `len` bytes, and returns whether the queue is under sustained load.
     fn record_full_batch(&mut self, len: usize, fill_time: Duration) -> bool {
         let is_quick = fill_time < FILL_TIME_MAX;
-        let (bytes, sustained) = (self.quickly_filled_bytes, SUSTAINED_LOAD_BYTES.get());
+        let bytes = self.quickly_filled_bytes;
+        let sustained = SUSTAINED_LOAD_BYTES.get();
         self.quickly_filled_bytes = if is_quick { bytes.saturating_add(len).min(2 * sustained) } else { bytes / 2 };
         is_quick && sustained <= self.quickly_filled_bytes
     }
