@@ -73,7 +73,7 @@ pub(crate) const JOB_HEADER_PREFIX: &str = "__job.";
 pub(crate) type FilePos = u32;
 
 /// A partition of a topic: the unit of ordering, of storage and of assignment to a consumer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TopicPartition {
     topic: Arc<str>,
     partition: i32,
@@ -103,6 +103,23 @@ impl TopicPartition {
     /// Returns the partition's number within its topic.
     pub fn partition(&self) -> i32 {
         self.partition
+    }
+}
+
+/// The order is by the topic's name, and then by the partition's number.
+impl Ord for TopicPartition {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let by_number = self.partition.cmp(&other.partition);
+        // The partitions of a topic usually share its name, so most steps of a search need not compare text.
+        if Arc::ptr_eq(&self.topic, &other.topic) { by_number } else { self.topic.cmp(&other.topic).then(by_number) }
+    }
+}
+
+impl PartialOrd for TopicPartition {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
     }
 }
 

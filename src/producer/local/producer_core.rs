@@ -90,11 +90,6 @@ impl ProducerCore {
         if self.closed.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
     }
 
-    /// Returns whether the producer accepts records, and needs no transaction for them.
-    pub(super) fn is_open_without_transactions(&self) -> bool {
-        self.engine.check_open().is_ok() && !self.needs_send_check.load(Ordering::Acquire)
-    }
-
     /// Returns the time for the timestamps of records.
     #[inline(always)]
     pub(in crate::producer) fn now(&self) -> Timestamp {
@@ -107,6 +102,7 @@ impl ProducerCore {
 
     /// Like [`check_open`](ProducerCore::check_open), but a transactional producer also needs an open transaction, which is
     /// returned.
+    #[inline(always)]
     pub(super) fn check_can_send(&self) -> Result<TxnNumber> {
         self.engine.check_open()?;
         if self.needs_send_check.load(Ordering::Acquire) { self.check_can_send_slow_path() } else { Ok(None) }

@@ -125,9 +125,10 @@ impl ProducerCore {
     /// Most records go to a queue that an earlier send has prepared. Whatever depends only on the producer and the topic
     /// was checked then. A record takes all steps only if it needs a new batch, a wait or an error.
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let is_ready = self.is_open_without_transactions() && !self.engine.topics.disk_space_reserve().is_disk_full();
-        let Some(lookup) = is_ready.then(|| self.queues.last_lookup(self, record.topic)).flatten() else {
-            return self.send_with_all_steps(record);
+        let txn = self.check_can_send()?;
+        let has_space = !self.engine.topics.disk_space_reserve().is_disk_full();
+        let Some(lookup) = has_space.then(|| self.queues.last_lookup(self, record.topic)).flatten() else {
+            return self.send_with_all_steps(record, txn);
         };
         let queues = lookup.queues();
         if let Some((queue, is_sticky)) = self.choose_known_queue(queues, record) {
@@ -138,7 +139,7 @@ impl ProducerCore {
             {
                 let (direct, size) = match appended {
                     Ok(appended) => appended,
-                    Err(error) => return self.finish_send(None, Err(error)),
+                    Err(error) => return self.finish_send(txn, Err(error)),
                 };
                 if is_sticky {
                     self.report_to_sticky_partitioner(queues, size, true);
@@ -146,7 +147,7 @@ impl ProducerCore {
                 lookup.keep_for_next_send();
                 return Ok(Ack::from_direct_append(direct, info()));
             }
-            if let Some((batch, pushed)) = queue.try_push(self, record, now, len_max) {
+            if let Some((batch, pushed)) = queue.try_push(self, record, txn, now, len_max) {
                 if is_sticky {
                     self.report_to_sticky_partitioner(queues, pushed.size, false);
                 }
@@ -157,7 +158,7 @@ impl ProducerCore {
             }
         }
         lookup.keep_for_next_send();
-        self.send_with_all_steps(record)
+        self.send_with_all_steps(record, txn)
     }
 
     /// Returns the record's queue and whether the sticky partitioner has chosen it. Returns `None` if the queue does not
@@ -188,9 +189,8 @@ impl ProducerCore {
     }
 
     #[inline(never)]
-    fn send_with_all_steps(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let (timestamp, txn) = self.check_record(record)?;
-        let mut attempt = SendAttempt::new(record, timestamp, txn);
+    fn send_with_all_steps(&self, record: &ProducerRecord<'_>, txn: TxnNumber) -> Result<Ack> {
+        let mut attempt = SendAttempt::new(record, self.checked_timestamp(record)?, txn);
         match self.enqueue(&mut attempt) {
             Ok(batch) => Ok(attempt.ack(batch)),
             Err(failure) => self.finish_send(txn, self.send_blocking(attempt, *failure, self.max_block_deadline())),
@@ -304,14 +304,20 @@ impl ProducerCore {
     #[inline(always)]
     pub(in crate::producer) fn check_record(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, TxnNumber)> {
         let txn = self.check_can_send()?;
+        Ok((self.checked_timestamp(record)?, txn))
+    }
+
+    /// Returns the record's timestamp. Fails if that or its partition is negative.
+    #[inline(always)]
+    fn checked_timestamp(&self, record: &ProducerRecord<'_>) -> Result<Timestamp> {
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
             return Err(negative_error("partition", partition.into()));
         }
         let now = self.now();
         match record.timestamp {
-            None => Ok((now, txn)),
+            None => Ok(now),
             Some(timestamp) if timestamp < 0 => Err(negative_error("timestamp", timestamp)),
-            Some(timestamp) => Ok((timestamp, txn)),
+            Some(timestamp) => Ok(timestamp),
         }
     }
 

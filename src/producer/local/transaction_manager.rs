@@ -309,6 +309,28 @@ mod tests {
     use crate::producer::producer::ProducerBackend;
 
     #[test]
+    fn send_that_began_in_an_aborted_transaction_does_not_join_a_batch_of_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let config = ProducerConfig::new().transactional_id("id").linger(Duration::from_secs(60));
+        let producer = broker.producer(config).unwrap();
+        let ProducerBackend::Local(local) = &*producer.backend else { unreachable!() };
+        let core = local.core();
+        let record = ProducerRecord::new("t", "value");
+        producer.init_transactions().unwrap();
+        producer.begin_transaction().unwrap();
+        let aborted = core.check_can_send().unwrap();
+        producer.abort_transaction().unwrap();
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", "opens a batch")).unwrap().detach();
+
+        let is_added = |txn| core.queues.all()[0].try_push(core, &record, txn, core.now(), usize::MAX).is_some();
+        assert!(!is_added(aborted));
+        assert!(is_added(core.check_can_send().unwrap()));
+    }
+
+    #[test]
     fn transaction_commit_fails_if_producer_closes_concurrently() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();

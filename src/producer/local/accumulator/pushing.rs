@@ -10,7 +10,7 @@ use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::sending::{SendAttempt, SendFailure};
 use crate::producer::local::split::BatchSplitProgress;
-use crate::producer::local::transaction_manager::transaction_ended_error;
+use crate::producer::local::transaction_manager::{TxnNumber, transaction_ended_error};
 use crate::record::BatchBuilder;
 use crate::sync::{Arc, MutexGuard};
 use crate::sys::prefetch;
@@ -46,12 +46,13 @@ impl PartitionQueue {
         &self,
         core: &ProducerCore,
         record: &ProducerRecord<'_>,
+        txn: TxnNumber,
         now: Timestamp,
         len_max: usize,
     ) -> Option<(Arc<SentBatch>, PushResult)> {
         let mut state = self.state.lock();
         let pending = state.open_batch.as_mut()?;
-        if pending.durability < record.durability || core.memory.has_waiters() {
+        if pending.durability < record.durability || core.memory.has_waiters() || core.has_transaction_ended(txn) {
             return None;
         }
         let len_max = len_max.min(pending.len_max - 1); // a batch that becomes full must be closed
