@@ -80,17 +80,17 @@ pub(crate) struct ReadAheadQueue {
 }
 
 /// Returns how many bytes to load ahead of each of `readers` readers, in a process that may use `memory_limit` bytes.
-fn window_bytes(memory_limit: u64, readers: u64) -> u64 {
+fn window_bytes(memory_limit: u64, readers: u64, has_commits: bool) -> u64 {
+    let total = if has_commits { TOTAL_BYTES_BESIDE_COMMITS_MAX } else { TOTAL_BYTES_MAX };
     // The first readers get no more than a quarter each, because others may be about to start.
-    (TOTAL_BYTES_MAX.min(memory_limit / 8) / readers.max(4)).min(WINDOW_BYTES_MAX)
+    (total.min(memory_limit / 8) / readers.max(4)).min(WINDOW_BYTES_MAX)
 }
 
 impl ReadAheadQueue {
     fn window_bytes(&self, partition: &Partition) -> u64 {
         let readers = Arc::strong_count(&self.cold_readers) as u64 - 1;
         let Some(log) = partition.opened_log() else { return 0 };
-        let window = window_bytes(crate::sys::memory_allowed(), readers);
-        if log.is_background_io_paced() { window.min(TOTAL_BYTES_BESIDE_COMMITS_MAX / readers.max(4)) } else { window }
+        window_bytes(crate::sys::memory_allowed(), readers, log.is_background_io_paced())
     }
 
     fn request(self: &Arc<Self>, partition: &Arc<Partition>, offset: Offset) {
@@ -136,9 +136,14 @@ mod tests {
 
     #[test]
     fn readers_together_load_at_most_an_eighth_of_the_memory_ahead() {
-        assert_eq!(window_bytes(u64::MAX, 16), WINDOW_BYTES_MAX);
+        assert_eq!(window_bytes(u64::MAX, 16, false), WINDOW_BYTES_MAX);
         for (limit, readers) in [(64 << 20, 1), (64 << 20, 16), (1 << 30, 1000), (u64::MAX, 10_000)] {
-            assert!(readers * window_bytes(limit, readers) <= TOTAL_BYTES_MAX.min(limit / 8));
+            assert!(readers * window_bytes(limit, readers, false) <= TOTAL_BYTES_MAX.min(limit / 8));
         }
+    }
+
+    #[test]
+    fn readers_beside_commits_get_4_mib_each_and_16_mib_together() {
+        assert_eq!([1, 4, 16].map(|readers| window_bytes(u64::MAX, readers, true)), [4 << 20, 4 << 20, 1 << 20]);
     }
 }
