@@ -134,8 +134,7 @@ impl StoreLimit {
 
     /// Fails with `StoreFull` unless `batch` fits.
     pub(super) fn check_space(&self, engine: &Engine, partition: &Partition, batch: &[u8]) -> Result<()> {
-        let (log, overhead) = (partition.log()?, self.overhead(engine));
-        if log.has_space_for(batch, overhead) { Ok(()) } else { Err(log.disk_usage().reject_as_full_with(overhead)) }
+        partition.check_space_for(batch, self.overhead(engine))
     }
 
     /// Like [`make_space`](Self::make_space), for the markers of `partitions`. If all are compacted, the transaction may have only
@@ -164,13 +163,13 @@ impl StoreLimit {
         }
         let usage = engine.topics.disk_usage();
         let journal = usage.bytes_with_journal().saturating_sub(usage.bytes());
-        let permanent = self.counted_part(self.permanent_overhead(engine)) + journal;
-        let capacity = self.limit_bytes.saturating_sub(permanent);
+        let permanent = self.counted_part(self.permanent_overhead(engine));
+        let capacity = self.limit_bytes.saturating_sub(permanent + journal);
         if capacity < len {
             let [size, limit] = [len, capacity].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
             return Err(Error::record_too_large(size, limit));
         }
-        engine.topics.evict_oldest_segments_with(len, &|| self.overhead(engine))
+        engine.topics.evict_oldest_segments_with(len, permanent, &|| self.overhead(engine))
     }
 }
 

@@ -122,6 +122,44 @@ fn full_store_accepts_tombstones_and_their_transactions() {
 }
 
 #[test]
+fn tombstones_get_their_whole_reserve_in_a_store_that_is_far_above_its_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.create_topic("t", 1, without_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
+    broker.create_topic("filler", 1, without_fsync()).unwrap();
+    let producer = broker.producer(thalweg::ProducerConfig::new().enable_idempotence(false)).unwrap();
+    producer.send(thalweg::ProducerRecord::tombstone("t", &[7; 4000])).unwrap().wait().unwrap();
+    let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &Default::default()).unwrap();
+    let tombstone = Bytes::from(fetched.slices().next().unwrap().to_vec());
+    for _ in 0..8 {
+        producer.send(thalweg::ProducerRecord::new("filler", &vec![7; LIMIT as usize / 4])).unwrap().wait().unwrap();
+    }
+    broker.close().unwrap();
+    serve_limited(dir.path(), StoreFullPolicy::Refuse, |_, wire| {
+        let count = (0..1000).take_while(|_| send(wire, &tombstone) == Code::None).count();
+        assert_eq!(count, LIMIT as usize / 16 / tombstone.len());
+    });
+}
+
+#[test]
+fn drop_oldest_makes_room_for_a_batch_that_the_topic_decompresses() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = thalweg::ProducerConfig::new().enable_idempotence(false).compression_type(thalweg::Compression::Gzip);
+    let compressed = batch_with(config, &vec![7; LIMIT as usize / 3]);
+    serve_limited(dir.path(), StoreFullPolicy::DropOldest, |broker, wire| {
+        broker
+            .create_topic(
+                "t",
+                1,
+                without_fsync().compression_type(thalweg::config::TopicCompression::Codec(thalweg::Compression::None)),
+            )
+            .unwrap();
+        (0..5).for_each(|_| assert_eq!(send(wire, &compressed), Code::None));
+        assert!(0 < log_start(broker));
+    });
+}
+
+#[test]
 fn drop_oldest_evicts_only_as_many_tiny_segments_as_necessary() {
     let (dir, batch) = (tempfile::tempdir().unwrap(), batch(b"a"));
     serve_limited(dir.path(), StoreFullPolicy::DropOldest, |broker, wire| {

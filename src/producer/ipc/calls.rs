@@ -100,9 +100,6 @@ impl Produce {
                 (batch.base_offset()..batch.end_offset(), has_append_time.then_some(batch.timestamp))
             }
             None => {
-                if !partition.log()?.has_space_for(&self.batch, 0) {
-                    make_space(engine, self.batch.len())?;
-                }
                 let appended = self.append(engine, &partition, producer)?;
                 (appended.base_offset..appended.last_offset + 1, appended.log_append_time)
             }
@@ -142,6 +139,9 @@ impl Produce {
         }
         // The retry follows the validation, because a failed append has already changed the batch's header.
         partition.validate_and_append(&mut self.batch, id.is_some(), None, |batch| {
+            if !partition.log()?.has_space_for(batch, 0) {
+                make_space(engine, batch.len())?;
+            }
             retry_on_full_disk(engine, || {
                 let mut append = || partition.append(batch, durability, is_synced_here);
                 match id {

@@ -1,5 +1,7 @@
 //! Appending of batches that were encoded by a client or read from another log.
 
+use std::cell::Cell;
+
 use super::Partition;
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
@@ -75,7 +77,12 @@ impl Partition {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
-        let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
+        let stored_len = Cell::new(batch.len() as u64);
+        let append = |checked: &mut [u8]| {
+            stored_len.set(checked.len() as u64);
+            self.check_space_for(checked, 0)?;
+            self.append(checked, Durability::Os, synced_by_caller)
+        };
         let attempt = || self.validate_and_append(&mut batch.to_vec(), false, None, append);
         let reclaimer = &self.flusher.reclaimer;
         if reclaimer.is_behind() {
@@ -83,7 +90,7 @@ impl Partition {
         }
         let appended = attempt().or_else(|error| {
             let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
-            reclaimer.topics().filter(|_| is_full).ok_or(error)?.reclaim_space(batch.len() as u64, None);
+            reclaimer.topics().filter(|_| is_full).ok_or(error)?.reclaim_space(stored_len.get(), None);
             attempt()
         })?;
         let end = appended.last_offset + 1;
@@ -96,6 +103,7 @@ impl Partition {
     /// Validates `batch` and passes it to `append`. Unlike [`append_batch`](Partition::append_batch), this modifies the
     /// header in place and does not wait for a sync.
     ///
+    /// `append` must check that the store has space, because it can get a rebuilt batch that is much larger.
     /// If `allow_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
     /// `max_decompressed_bytes` replaces the topic's limit on the decompressed size of the records.
     pub(crate) fn validate_and_append(
@@ -114,11 +122,7 @@ impl Partition {
         };
         let rebuilt = validate(batch, &rules, &mut PooledDecompressor::take());
         let mut rebuilt = rebuilt.map_err(|rejection| self.rejection_to_error(rejection))?;
-        let checked = rebuilt.as_deref_mut().unwrap_or(batch);
-        if !log.has_space_for(checked, 0) {
-            return Err(log.disk_usage().reject_as_full().in_partition(self.name()));
-        }
-        let appended = append(checked);
+        let appended = append(rebuilt.as_deref_mut().unwrap_or(batch));
         self.wake_waiters();
         let appended = appended?;
         Ok(AppendedBatch {
@@ -127,6 +131,15 @@ impl Partition {
             log_append_time: appended.log_append_time,
             is_duplicate: appended.is_duplicate,
         })
+    }
+
+    /// Fails with `StoreFull` unless the batch [fits](Log::has_space_for). Call it once for each batch.
+    pub(crate) fn check_space_for(&self, batch: &[u8], overhead: u64) -> Result<()> {
+        let log = self.log()?;
+        if log.has_space_for(batch, overhead) {
+            return Ok(());
+        }
+        Err(log.disk_usage().reject_as_full_with(overhead).in_partition(self.name()))
     }
 
     /// Returns where a repeated request was stored, if it was.
