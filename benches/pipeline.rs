@@ -37,6 +37,9 @@ const PACING_INTERVAL: Duration = Duration::from_micros(200);
 /// The latency of one in this many records is kept.
 const SAMPLING: u64 = 64;
 
+/// How long the latency is measured beside a late reader. It must outlast that reader, because a device may throttle only late in a read.
+const CATCH_UP_SECONDS: f64 = 5.0;
+
 fn main() {
     let runs: [(&str, fn()); 3] = [("latency", latency), ("retention", retention), ("catch_up", catch_up)];
     let named: Vec<_> = runs.iter().filter(|(name, _)| is_test() || std::env::args().any(|it| it == *name)).collect();
@@ -101,7 +104,7 @@ fn catch_up() {
     let mut pipeline = Pipeline::new(16, len, TopicConfig::new());
     let rate = backlog as f64 / pipeline.run(backlog, None).time.as_secs_f64() / 10.0;
     for round in 0..size(5, 1) {
-        let [p50, p99] = pipeline.run(size((2.0 * rate) as u64, 100), Some(rate)).latencies_ms();
+        let [p50, p99] = pipeline.run(size((CATCH_UP_SECONDS * rate) as u64, 100), Some(rate)).latencies_ms();
         pipeline = pipeline.reopened_with_cold_cache();
         let mut late = subscribe(&pipeline.broker, &format!("late-{round}"));
         let beside_group = pipeline.run_beside(rate, move || read(&mut late, backlog, |_| {}));
@@ -179,12 +182,12 @@ impl Pipeline {
         Pipeline { consumer: join(&broker), broker, value_len, directory }
     }
 
-    /// Runs at `rate` for two seconds. Once the pipeline is under way, another thread does `work`. Also returns the time of that work.
+    /// Runs at `rate`. Once the pipeline is under way, another thread does `work`. Also returns the time of that work.
     fn run_beside(&mut self, rate: f64, work: impl FnOnce() + Send) -> (Run, Duration) {
         self.run(size((0.5 * rate) as u64, 100), Some(rate));
         thread::scope(|scope| {
             let working = scope.spawn(|| support::time(work));
-            (self.run(size((2.0 * rate) as u64, 100), Some(rate)), working.join().unwrap())
+            (self.run(size((CATCH_UP_SECONDS * rate) as u64, 100), Some(rate)), working.join().unwrap())
         })
     }
 
