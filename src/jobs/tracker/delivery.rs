@@ -70,6 +70,11 @@ impl Tracker {
         if needs_store_space || needs_disk_space && topics.disk_space_reserve().is_disk_full() {
             let _ = self.make_space(len as u64); // the reserves may still have room
         }
+        if needs_store_space && !topics.disk_usage().has_space_for_result(len as u64) {
+            // Nothing was evicted if the result cannot fit below the limit, but it may fit within the reserve.
+            let below_limit = (len as u64).saturating_sub(topics.disk_usage().result_reserve_bytes());
+            let _ = self.context.schedule.reserve_disk_space(below_limit);
+        }
         let mut locked = self.lock(); // so that no other result of the queue takes the same space
         let mut commit = |result| {
             let changes = locked.success_of(job, result);

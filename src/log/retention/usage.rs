@@ -174,10 +174,15 @@ impl DiskUsage {
         total <= reserve.store_bytes_max.max(limit.saturating_add(tombstone_reserve_bytes(limit)))
     }
 
-    /// Returns whether a job's result of `size` bytes fits. Results may exceed the limit by half as much as tombstones.
+    /// Returns whether a job's result of `size` bytes fits.
     pub(crate) fn has_space_for_result(&self, size: u64) -> bool {
-        let with_reserve = |limit: u64| limit.saturating_add(tombstone_reserve_bytes(limit) - limit / 32);
+        let with_reserve = |limit: u64| limit.saturating_add(self.result_reserve_bytes());
         self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= with_reserve(limit))
+    }
+
+    /// Returns by how many bytes results may exceed the limit, which is half as much as tombstones may.
+    pub(crate) fn result_reserve_bytes(&self) -> u64 {
+        self.limit_bytes.map_or(0, |limit| tombstone_reserve_bytes(limit) - limit / 32)
     }
 
     pub(crate) fn bytes_with_journal(&self) -> u64 {

@@ -133,14 +133,13 @@ impl Produce {
         producer: ProducerIdAndEpoch,
     ) -> Result<AppendedBatch> {
         let ((durability, is_synced_here), id) = (self.required_durability(), self.transactional_id.as_deref());
-        if let Some(id) = id {
-            check_is_not_internal(partition.name().topic())?;
-            engine.transactions.add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))?;
-        }
         // The retry follows the validation, because a failed append has already changed the batch's header.
         partition.validate_and_append(&mut self.batch, id.is_some(), None, |batch| {
             if !partition.log()?.has_space_for(batch, 0) {
                 make_space(engine, batch.len())?;
+            }
+            if let Some(id) = id {
+                engine.transactions.add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))?;
             }
             retry_on_full_disk(engine, || {
                 let mut append = || partition.append(batch, durability, is_synced_here);

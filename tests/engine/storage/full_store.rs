@@ -271,6 +271,25 @@ fn results_neither_stall_a_full_disk_nor_outgrow_a_full_store() {
 }
 
 #[test]
+fn drop_oldest_makes_room_for_a_result_that_needs_its_reserve() {
+    const LIMIT: u64 = 100 * LINE.len() as u64;
+    let config = BrokerConfig::new().store_max_bytes(Some(LIMIT)).store_full_policy(StoreFullPolicy::DropOldest);
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::new(config);
+    broker.create_topic("table", 1, table()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
+    let producer = impatient_producer(&broker);
+    let queue = broker.queue("q").unwrap();
+    let id = queue.job("small").push().wait().unwrap().id;
+    (0..96).for_each(|key| put(&producer, "table", key, &LINE).unwrap());
+    (0..2).for_each(|key| put(&producer, "t", key, &LINE).unwrap());
+
+    let job = queue.take(Duration::ZERO).unwrap().unwrap();
+    job.set_result(vec![7; 55_000]).unwrap();
+    job.accept().wait().unwrap();
+    assert!(matches!(queue.status(id).unwrap(), JobStatus::Done { result: Some(_) }));
+}
+
+#[test]
 fn table_in_a_store_that_stays_full_is_seldom_rewritten() {
     for policy in [StoreFullPolicy::DropOldest, StoreFullPolicy::Refuse] {
         let config = BrokerConfig::new().store_max_bytes(Some(4 * MIB)).store_full_policy(policy);
