@@ -537,7 +537,8 @@ settings! {
         /// segments and internal topics, and of the [journal](BrokerConfig::journal_max_bytes) while it exists. The default, `None` (-1), means no limit. Range 1 to 9223372036854775807.
         /// [`store_full_policy`](BrokerConfig::store_full_policy) selects what happens at the limit.
         ///
-        /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
+        /// The limit is checked when a record is sent, with its size before compression. So `drop-oldest` can evict more than a
+        /// compressed record needs. Records in the open batches of producers do not count yet, so the store
         /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
         /// progress. Their topic is compacted and stays small. Tombstones of compacted topics may add a sixteenth of the limit to a
         /// full store, or 4 KiB if that is more. Results that are larger than their jobs may exceed the limit by a 32nd.
