@@ -59,7 +59,7 @@ impl Actors<'_> {
             }
             if round % 8 == 4 {
                 let missed = self.broker.stats().missed_records;
-                check_misses_are_possible(&process.plan, process.faults(), &missed);
+                check_misses_are_possible(&process.plan, process.faults(), process.start, &missed);
                 self.inspect_queue_space();
             }
             if round % 32 == 12 {

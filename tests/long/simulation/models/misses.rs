@@ -8,6 +8,7 @@ use super::faults::Faults;
 use super::logs::Logs;
 use super::topics::{CHANGING, STABLE, TOPICS};
 use crate::actors::jobs::QUEUE;
+use crate::history::Moment;
 use crate::plan::{Feature, Plan};
 
 /// The group that has an offset in the first partition of the second topic.
@@ -88,7 +89,8 @@ pub(crate) fn check_reported_misses(
 }
 
 /// Checks that the run has a reader and a cause for each report. Healthy queues and the engine's own groups have none.
-pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, missed: &[MissedRecords]) {
+pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, process_start: Moment, missed: &[MissedRecords]) {
+    let is_first_process = process_start.time.is_zero();
     for missed in missed {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
@@ -107,7 +109,7 @@ pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, missed: &[
             // An earlier process has deleted them.
             MissCause::Unknown => {
                 let evicts = plan.has(Feature::StoreLimit) && plan.store_full_policy == "drop-oldest";
-                missed.group.is_some() && !plan.endings.is_empty() && (plan.has(Feature::Retention) || evicts)
+                missed.group.is_some() && !is_first_process && (plan.has(Feature::Retention) || evicts)
             }
             cause => {
                 let has_reader = missed.group.is_some() || plan.has(Feature::Spool);
