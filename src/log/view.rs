@@ -1,5 +1,7 @@
 //! The immutable list of a log's segments.
 
+use std::ops::Range;
+
 use crate::segment::{Segment, SegmentEnd};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
@@ -92,6 +94,13 @@ impl SegmentList {
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
         let index = self.segments.partition_point(|segment| segment.base() <= offset);
         self.segments.get(index.saturating_sub(1)..).unwrap_or_default()
+    }
+
+    /// Returns whether the segments that hold `offsets` are also in `later`, so that none of them was deleted or replaced in between.
+    pub(super) fn has_same_segments_as(&self, later: &SegmentList, offsets: Range<Offset>) -> bool {
+        let mut holders = self.segments_from(offsets.start).iter().take_while(|segment| segment.base() < offsets.end);
+        let mut later_holders = later.segments_from(offsets.start).iter();
+        holders.all(|segment| later_holders.next().is_some_and(|other| Arc::ptr_eq(segment, other)))
     }
 
     /// Returns the log end offset, which the next record will get.

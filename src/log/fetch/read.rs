@@ -593,8 +593,7 @@ impl Log {
     /// Attaches the list of uncommitted transactions to `fetched`, so that decoding skips their batches. Does nothing
     /// if the fetch is known to contain no transactional batch.
     ///
-    /// Returns `None` if the segment list `view` is outdated, and the caller must then fetch again. This is because the
-    /// transaction list does not cover segments that have been deleted.
+    /// Returns `None` if a fetched segment of `view` has been deleted or replaced, and the caller must then fetch again.
     pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
         let is_plain = !self.is_written_by_other_process()
             && self.open_transactions.has_no_transactional_batch_from(fetched.offset());

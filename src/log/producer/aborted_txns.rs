@@ -408,8 +408,8 @@ impl TransactionTracker {
     /// Attaches the list of uncommitted transactions to `fetched`, and lowers its last stable offset to the start of
     /// the oldest open transaction.
     ///
-    /// Returns `None` if the segment list `view` is outdated, and the caller must then fetch again. This is because the
-    /// transaction list does not cover segments that have been deleted.
+    /// Returns `None` if a fetched segment of `view` has been deleted or replaced, because the transaction list may not cover it. The
+    /// caller must then fetch again. Changes to other segments do not count, or a slow fetch would be repeated as long as the log rolls.
     pub(in crate::log) fn attach_uncommitted_transactions(
         &self,
         log: &Log,
@@ -417,11 +417,12 @@ impl TransactionTracker {
         view: &SegmentList,
     ) -> Result<Option<Fetched>> {
         self.with_up_to_date_scan(log, |scan, scanned_view| {
-            fetched.transactions = scan.uncommitted_within(fetched.offset()..fetched.next_offset()).map(Arc::new);
+            let offsets = fetched.offset()..fetched.next_offset();
+            fetched.transactions = scan.uncommitted_within(offsets.clone()).map(Arc::new);
             if let Some(first) = scan.oldest_open_transaction_offset(log) {
                 fetched.last_stable_offset = fetched.last_stable_offset.min(first).max(fetched.log_start());
             }
-            std::ptr::eq(view, scanned_view).then_some(fetched)
+            (std::ptr::eq(view, scanned_view) || view.has_same_segments_as(scanned_view, offsets)).then_some(fetched)
         })
     }
 

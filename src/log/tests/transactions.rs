@@ -298,6 +298,42 @@ fn fetch_from_outdated_segment_list_is_retried() {
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");
 }
 
+#[test]
+fn fetch_is_not_retried_if_only_other_segments_have_changed() {
+    let mut script = TransactionScript::new(400);
+    script.append_plain(-1, 20);
+    let from = script.log.log_end();
+    script.send(1, Compression::None, 5);
+    script.end_transaction(1, ControlType::Abort);
+    script.send(2, Compression::None, 1);
+    script.end_transaction(2, ControlType::Commit);
+    let before = script.log.view.load_full();
+    let early = script.log.fetch(from, FetchBudget::new(1 << 20)).unwrap();
+    let old_bases = bases(&script.log);
+    assert_eq!(old_bases[1], from);
+
+    script.log.delete_records(from, 0).unwrap();
+    script.append_plain(-1, 20);
+    assert!(old_bases.last() < bases(&script.log).last());
+    let fetched = script.log.apply_read_committed(early, &before).unwrap().unwrap();
+    assert_eq!(offsets(&fetched.decode(true).unwrap()), [from + 6]);
+}
+
+/// Compaction removes aborted records and later their marker, after which a new scan knows nothing of them.
+#[test]
+fn fetch_is_retried_if_compaction_has_replaced_its_segment() {
+    let mut script = TransactionScript::new(400);
+    script.send(1, Compression::None, 5);
+    script.end_transaction(1, ControlType::Abort);
+    script.append_plain(-1, 20);
+    let before = script.log.view.load_full();
+    let early = script.log.fetch(0, FetchBudget::new(1 << 20)).unwrap();
+    script.log.alter_config(&Arc::new(TopicConfig::new().cleanup_policy(CleanupPolicy::Compact)));
+    let memory = CleanerMemoryLimit { dedupe_buffer_bytes: 1 << 10, load_factor: 0.9 };
+    assert_eq!(script.log.clean(memory, 2000, &|_| true).unwrap().records_removed, 5);
+    assert!(script.log.apply_read_committed(early, &before).unwrap().is_none());
+}
+
 /// Covers a control record of an unknown type, and a marker batch that compaction has emptied.
 #[test]
 fn unusual_control_batches_do_not_change_transaction_outcomes() {
