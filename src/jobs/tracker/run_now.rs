@@ -44,7 +44,8 @@ impl Tracker {
         {
             share.end_delays(location.offset..location.offset + 1)?;
         }
-        Ok(())
+        // After a failed sync, the job is no longer scheduled, but a power cut would undo that.
+        self.lock().unlock_and_sync_records_of(&[id])
     }
 
     /// Durably makes all retries due, and returns the number of those that were not.
@@ -56,7 +57,12 @@ impl Tracker {
 
     /// Durably moves the scheduled jobs into the queue, and returns the number of those that were not due.
     pub(crate) fn run_scheduled_now(&self) -> Result<u64> {
-        self.send_early(&self.scheduled_ids(None, usize::MAX)?)
+        let count = self.send_early(&self.scheduled_ids(None, usize::MAX)?)?;
+        self.sync_partitions().map(|()| count) // for the jobs that a failed call has sent
+    }
+
+    fn sync_partitions(&self) -> Result<()> {
+        self.partitions()?.iter().try_for_each(|(_, log)| log.sync_to(log.log_end()?))
     }
 
     fn send_early(&self, ids: &[JobId]) -> Result<u64> {
@@ -111,8 +117,7 @@ impl Tracker {
             return Ok(());
         }
         drop(locked);
-        let synced = self.partitions()?.iter().try_for_each(|(_, log)| log.sync_to(log.log_end()?));
-        self.mark_as_sent(retained, synced).map(drop)
+        self.mark_as_sent(retained, self.sync_partitions()).map(drop)
     }
 
     /// Durably marks jobs as sent if their records are `synced`, and returns their number. Those without a mark stay retained.

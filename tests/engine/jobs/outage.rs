@@ -308,6 +308,25 @@ fn interrupted_run_now_keeps_no_finished_job_until_the_old_due_time() {
 }
 
 #[test]
+fn repeated_run_now_succeeds_only_if_the_job_stays_due() {
+    for is_for_all in [false, true] {
+        for syncs in 0.. {
+            let w = World::new();
+            let id = w.push_later("job", DAY);
+            w.disk.fail(Fault::of(OperationKind::Sync).after(syncs));
+            if w.q.run_now(id).is_ok() {
+                assert!(1 < syncs);
+                break;
+            }
+            let is_confirmed =
+                if is_for_all { w.q.run_all_now(JobState::Scheduled).is_ok() } else { w.q.run_now(id).is_ok() };
+            let w = w.restart(Restart::PowerCut);
+            assert!(!is_confirmed || w.status(id) == JobStatus::Waiting, "sync {syncs} has failed");
+        }
+    }
+}
+
+#[test]
 fn each_wait_has_its_reason() {
     let w = World::with(slow_retries().one_at_a_time_by_key());
     assert_eq!(w.why(), None);
