@@ -305,7 +305,10 @@ fn build_segment_list(
     let next_bases = others.iter().skip(1).map(|listed| listed.id.base).chain([last.id.base]);
     let sealed = others.iter().zip(next_bases).map(|(listed, next_base)| {
         let reused = previous.and_then(|(view, follower_state)| {
-            follower_state.find_open_segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
+            // After a roll has failed, the writing process removes the new segment and appends to the old one again.
+            let successor = view.segments_from(listed.id.base).get(1);
+            let has_same_end = successor.is_some_and(|successor| successor.base() == next_base);
+            follower_state.find_open_segment(listed, view).filter(|_| has_same_end)
         });
         reused.map_or_else(|| open_sealed_segment(context, checkpoint, listed, next_base), Ok)
     });

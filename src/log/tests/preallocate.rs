@@ -404,6 +404,26 @@ fn read_only_log_never_reads_preallocated_zeros() {
     }
 }
 
+/// A roll fails if the new segment cannot be preallocated. The owner then removes that file.
+#[test]
+fn read_only_log_follows_appends_after_a_roll_was_taken_back() {
+    let large = config().internal_segment_bytes(20_000).durability(Durability::Os);
+    let dir = tempfile::tempdir().unwrap();
+    let (owner, _) = open(dir.path(), large.clone());
+    fill(&owner, 3);
+    let abandoned = dir.path().join("00000000000000000003.log");
+    std::fs::write(&abandoned, b"").unwrap();
+    let reader = Log::open_read_only(log_context(dir.path(), Arc::new(RealDisk::default()), large)).unwrap();
+    check_values(&reader, 3);
+
+    std::fs::remove_file(abandoned).unwrap();
+    fill(&owner, 2);
+    owner.roll(&mut owner.writer.lock()).unwrap();
+    fill(&owner, 1);
+    reader.refresh_from_disk().unwrap();
+    check_values(&reader, 6);
+}
+
 #[test]
 #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
 fn close_trims_preallocated_space_even_right_after_checkpoint() {
