@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::consumer::{ListenerResult, Rebalance, RebalanceListener};
 use thalweg::scheduler::{reach, thread};
 use thalweg::simulation::Background;
-use thalweg::{ConsumerConfig, Error, OffsetAndMetadata, TopicPartition};
+use thalweg::{ConsumerConfig, Error, ErrorKind, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
 use super::polls::{API_TIMEOUT, Poller, Positions};
@@ -84,8 +84,11 @@ impl Actors<'_> {
             }
         }
         let is_refusal = |error: &Error| {
+            let explains = |kind| process.models().group.explains_refusal(member, kind, process.now());
+            // A consumer that closes cannot poll again, so it reports a rebalance as a commit that has failed for good.
+            let is_final = matches!(error.kind(), ErrorKind::CommitFailed { .. });
             plan.has(Feature::AutoCommits)
-                && process.models().group.explains_refusal(member, error.kind(), process.now())
+                && (explains(error.kind()) || is_final && explains(&ErrorKind::RetriableCommitFailed))
         };
         process.try_call(Need::Offsets, format!("member#{member} closes"), is_refusal, || poller.consumer.close())?.ok()
     }

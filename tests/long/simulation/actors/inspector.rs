@@ -280,7 +280,9 @@ impl Actors<'_> {
             // A segment is not trimmed if it has transactions, or while its log is being compacted.
             let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
             let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
-            given_up += deleted.max(size.saturating_sub(kept.unwrap_or(size)));
+            // Retention deletes no record that still waits for its sync.
+            let excess = size.saturating_sub(kept.unwrap_or(size)).min(read.bytes() as u64);
+            given_up += deleted.max(excess);
         }
         given_up
     }

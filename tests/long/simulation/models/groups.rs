@@ -131,7 +131,10 @@ impl Group {
         }
         let owners = self.owners.values().filter(|(_, is_owner)| *is_owner).map(|(owner, _)| owner);
         let owners: BTreeSet<_> = owners.filter(|owner| !self.may_be_expelled(&self.members[owner], now)).collect();
-        assert!(owners.len() <= self.environment.plan.group_size_max, "the members {owners:?} exceed group.max.size");
+        // As in Kafka, a classic rebalance counts only the members that rejoin, but also keeps the static members that are away.
+        let plan = &self.environment.plan;
+        let keeps_absent = plan.assignor.is_some() && plan.has(Feature::StaticMembers) && self.may_have_stale_members;
+        assert!(owners.len() <= plan.group_size_max || keeps_absent, "the members {owners:?} exceed group.max.size");
         let member = self.members.get_mut(&member).unwrap();
         if member.assigned.replace(member.poll.0).is_none() || std::mem::take(&mut member.was_late) {
             self.last_change = now;
