@@ -34,8 +34,12 @@ pub struct Setup {
 impl Setup {
     /// Opens a broker on `dir` with the script's read mode.
     pub fn open(&self, dir: &Path) -> Broker {
-        // Only the script applies retention. In a slow run, the broker would otherwise do so by itself.
-        let config = BrokerConfig::new().read_mode(self.read_mode).log_retention_check_interval(Duration::MAX);
+        // Only the script applies retention and causes checkpoints. The broker would otherwise do both by itself, soon after the open
+        // if the directory's template is old.
+        let config = BrokerConfig::new()
+            .read_mode(self.read_mode)
+            .log_retention_check_interval(Duration::MAX)
+            .log_flush_offset_checkpoint_interval(Duration::MAX);
         Broker::open_with(dir, config).unwrap()
     }
 
