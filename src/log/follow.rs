@@ -307,8 +307,10 @@ fn build_segment_list(
         let reused = previous.and_then(|(view, follower_state)| {
             // After a roll has failed, the writing process removes the new segment and appends to the old one again.
             let successor = view.segments_from(listed.id.base).get(1);
-            let has_same_end = successor.is_some_and(|successor| successor.base() == next_base);
-            follower_state.find_open_segment(listed, view).filter(|_| has_same_end)
+            if successor?.base() != next_base {
+                return None;
+            }
+            follower_state.find_open_segment(listed, view)
         });
         reused.map_or_else(|| open_sealed_segment(context, checkpoint, listed, next_base), Ok)
     });
