@@ -13,7 +13,7 @@ use crate::jobs::headers::ID_HEADER;
 use crate::jobs::id::JobId;
 use crate::jobs::view::QueueView;
 use crate::schedule::{ScheduledId, StoredEntry};
-use crate::share::{Priority, RetainedRecords};
+use crate::share::{JobLocation, Priority, RetainedRecords};
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::types::Offset;
@@ -30,6 +30,10 @@ struct EarlyJob {
     size: usize,
 }
 
+fn sync_all(partitions: &[(JobLocation, Arc<Partition>)]) -> Result<()> {
+    partitions.iter().try_for_each(|(_, log)| log.sync_to(log.log_end()?))
+}
+
 impl Tracker {
     /// Durably makes a retrying or scheduled job runnable. Any other job stays as it is.
     pub(crate) fn run_now(&self, id: JobId) -> Result<()> {
@@ -39,10 +43,11 @@ impl Tracker {
         drop(locked);
         if is_scheduled {
             self.send_early(&[id])?;
-        } else if let Some(location) = location
-            && let Some((_, Some(share))) = self.logs_at(location)?
-        {
-            share.end_delays(location.offset..location.offset + 1)?;
+        } else {
+            let Some(location) = location else { return Ok(()) };
+            if let Some((_, Some(share))) = self.logs_at(location)? {
+                share.end_delays(location.offset..location.offset + 1)?;
+            }
         }
         // After a failed sync, the job is no longer scheduled, but a power cut would undo that.
         self.lock().unlock_and_sync_records_of(&[id])
@@ -58,11 +63,9 @@ impl Tracker {
     /// Durably moves the scheduled jobs into the queue, and returns the number of those that were not due.
     pub(crate) fn run_scheduled_now(&self) -> Result<u64> {
         let count = self.send_early(&self.scheduled_ids(None, usize::MAX)?)?;
-        self.sync_partitions().map(|()| count) // for the jobs that a failed call has sent
-    }
-
-    fn sync_partitions(&self) -> Result<()> {
-        self.partitions()?.iter().try_for_each(|(_, log)| log.sync_to(log.log_end()?))
+        // This covers the jobs that a failed call has sent. None of them is in a partition that was never opened.
+        sync_all(&self.opened_partitions(&mut None)?)?;
+        Ok(count)
     }
 
     fn send_early(&self, ids: &[JobId]) -> Result<u64> {
@@ -117,7 +120,7 @@ impl Tracker {
             return Ok(());
         }
         drop(locked);
-        self.mark_as_sent(retained, self.sync_partitions()).map(drop)
+        self.mark_as_sent(retained, sync_all(&self.partitions()?)).map(drop)
     }
 
     /// Durably marks jobs as sent if their records are `synced`, and returns their number. Those without a mark stay retained.

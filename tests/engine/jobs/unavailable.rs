@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use thalweg::admin::{self, RepairOptions};
-use thalweg::queue::{JobId, JobStatus, Priority, Queue, QueueConfig};
+use thalweg::queue::{JobId, JobState, JobStatus, Priority, Queue, QueueConfig};
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, Durability, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition};
 
@@ -377,6 +377,25 @@ fn unavailable_priority_leaves_the_other_jobs_usable() {
         });
     });
     dir.with_queue(2 * MINUTE, |q| assert_eq!(run_all(q), ["low"]));
+}
+
+#[test]
+fn run_all_now_without_scheduled_jobs_does_not_need_every_priority() {
+    let w = World::new();
+    w.q.job("high").priority(Priority::High).push().wait().unwrap();
+    let dir = Directory::of(w);
+    dir.without("__priority-high.q-0", || {
+        dir.with_queue(SECOND, |q| assert_eq!(q.run_all_now(JobState::Scheduled).unwrap(), 0));
+    });
+}
+
+#[test]
+fn run_now_of_a_cancelled_job_does_not_need_its_slot() {
+    let w = World::new();
+    let id = w.q.job("later").delay(10 * MINUTE).push().wait().unwrap().id;
+    w.q.cancel(id).unwrap();
+    let dir = Directory::of(w);
+    dir.without(SLOT, || dir.with_queue(SECOND, |q| assert_eq!(q.run_now(id).unwrap(), JobStatus::Cancelled)));
 }
 
 #[test]
