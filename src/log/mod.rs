@@ -104,9 +104,7 @@ pub(crate) use recovery::recover::{LastShutdown, take_empty_segments};
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::shared_syncs::SharedSyncs;
 pub(crate) use recovery::swap_files::{SwapRecoveryPlan, is_segment_swap_temp_file};
-pub(crate) use recovery::torn_write::{
-    SECTOR_BYTES, declared_batch_size, is_blank, is_explained_by_power_cut, is_noise,
-};
+pub(crate) use recovery::torn_write::{declared_batch_size, is_blank, is_explained_by_power_cut, is_noise};
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::history::DeletedRecords;
 pub(crate) use retention::usage::{DeferredBytes, DiskUsage};

@@ -8,7 +8,7 @@ use super::reader::{bad_offsets_error, has_expected_base_offset};
 use super::segment::SegmentContext;
 use crate::cap::Cap;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
-use crate::sys::{DiskFile, read_into};
+use crate::sys::{DiskFile, SECTOR_BYTES, read_into};
 use crate::types::{FilePos, Offset};
 
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
@@ -380,9 +380,6 @@ fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Re
     let written_end = u64::from(result.nonzero_data_end).next_multiple_of(SECTOR_BYTES);
     Ok(written_end + TORN_WRITE_ZERO_BYTES_MIN <= u64::from(result.valid_end) + size)
 }
-
-/// Size of a sector, which every device writes atomically.
-const SECTOR_BYTES: u64 = 512;
 
 /// Minimum number of zero bytes at the end of an invalid batch that indicate a torn write. Fewer can be real data: a
 /// record without headers ends in one zero byte, and an integer value can end in seven.

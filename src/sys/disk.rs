@@ -287,6 +287,9 @@ pub(super) fn write_parts_separately(
     Ok(())
 }
 
+/// A device writes this many aligned bytes atomically.
+pub(crate) const SECTOR_BYTES: u64 = 512;
+
 pub(super) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// How to open a file.

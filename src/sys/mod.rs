@@ -50,7 +50,7 @@ mod unix;
 
 pub(crate) use borrow::BorrowMark;
 pub(crate) use copy_on_write::CopyOnWriteDisk;
-pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode, WriteMap};
+pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode, SECTOR_BYTES, WriteMap};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};

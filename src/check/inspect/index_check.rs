@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::read_file;
-use crate::log::{SECTOR_BYTES, is_blank, is_noise};
+use crate::log::{is_blank, is_noise};
 use crate::record::Batch;
 use crate::segment::{SegmentFile, segment_path};
-use crate::sys::Disk;
+use crate::sys::{Disk, SECTOR_BYTES};
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// Compares the entries of both indexes with the segment's batches, which the caller passes in file order.

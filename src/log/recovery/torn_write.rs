@@ -5,11 +5,9 @@ use std::ops::{ControlFlow, Range};
 
 use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, has_valid_batch_after_damage, scan_until};
-use crate::sys::DiskFile;
+use crate::sys::{DiskFile, SECTOR_BYTES};
 use crate::types::FilePos;
 
-/// A device writes this many aligned bytes atomically.
-pub(crate) const SECTOR_BYTES: u64 = 512;
 const SECTOR_LEN: usize = SECTOR_BYTES as usize;
 
 /// Returns whether `len` bytes at `position` of a file lie in one sector, so that a crash leaves all of them or none.

@@ -30,6 +30,14 @@ use crate::types::Timestamp;
 
 pub(crate) use append::{AppendInfo, FollowingBatches};
 
+/// A write that has failed and was undone. Until the truncation is durable, a power cut could mix its sectors with those of the
+/// next batch, which would look like corruption.
+#[derive(Clone, Copy, Debug)]
+struct FailedWrite {
+    /// The checksum of the batch, if the write has left only complete sectors. A retry of that batch then needs no sync.
+    repeatable_crc: Option<u32>,
+}
+
 /// The state of the write path, protected by the writer lock.
 #[derive(Debug)]
 pub(super) struct LogWriter {
@@ -46,9 +54,8 @@ pub(super) struct LogWriter {
     /// of space. Retrying at the same file position is unsafe, because some file systems then report success but read
     /// back zeros.
     must_roll: bool,
-    /// The checksum of the batch whose write has failed where the next one goes. Until the truncation is durable, a power cut could
-    /// mix its sectors with those of a different batch, which would look like corruption.
-    failed_batch_crc: Option<u32>,
+    /// The write that has failed where the next one goes.
+    failed_write: Option<FailedWrite>,
     /// The state of the idempotent producers.
     producers: ProducerStateManager,
     /// The state for appending small batches through a writable memory map, without a system call.
@@ -73,7 +80,7 @@ impl LogWriter {
             first_append_time: None,
             roll_jitter: None,
             must_roll: false,
-            failed_batch_crc: None,
+            failed_write: None,
             producers,
             mapped_append_state: MappedAppendState::default(),
             journaled_map_end: 0,

@@ -116,7 +116,7 @@ impl Log {
         writer.first_append_time = None;
         writer.roll_jitter = None;
         writer.must_roll = false;
-        writer.failed_batch_crc = None;
+        writer.failed_write = None;
         writer.producers.on_roll(base);
         Ok(())
     }

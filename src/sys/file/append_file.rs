@@ -13,7 +13,7 @@ use crate::error::is_transient;
 use crate::sync::native::AtomicU32 as NativeAtomicU32;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
-use crate::sys::disk::{Disk, DiskFile, PartialWrite};
+use crate::sys::disk::{Disk, DiskFile, PartialWrite, SECTOR_BYTES};
 use crate::sys::space::reserve::{DiskSpaceReserve, is_disk_full_error};
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::types::{FilePos, ReadMode};
@@ -138,6 +138,9 @@ pub(crate) enum WriteFailure {
     /// The append failed and left none of its bytes in the file. Earlier appends are unchanged, and the file accepts
     /// further appends. The file may have lost its preallocated space.
     RolledBack(io::Error),
+    /// Like `RolledBack`, but the write had stopped inside a sector. Until the next sync, a power cut can bring that sector back
+    /// half written. Local file systems run out of space only at the boundary of a block.
+    RolledBackInsideSector(io::Error),
     /// The append failed, and the bytes that it may have written could not be truncated safely. No further append is
     /// allowed.
     Torn(io::Error),
@@ -402,10 +405,17 @@ impl AppendFile {
             if reported_end <= end {
                 match contains_at(file, part, u64::from(end)) {
                     Ok(true) if is_disk_full_error(&error) || is_transient(&error) => {}
-                    // Truncating also drops the preallocated space, so the file grows with each append from now on.
-                    Ok(false) if reserve.truncate(file, u64::from(end)).is_ok() => {
+                    Ok(false) => {
+                        let is_inside_sector = has_stopped_inside_sector(file, part, u64::from(end));
+                        // Truncating also drops the preallocated space, so the file grows with each append from now on.
+                        if reserve.truncate(file, u64::from(end)).is_err() {
+                            return (end, Err(WriteFailure::Torn(error)));
+                        }
                         self.journal_tail.on_append_undone();
                         tail.on_truncated(u64::from(end));
+                        if is_inside_sector {
+                            return (end, Err(WriteFailure::RolledBackInsideSector(error)));
+                        }
                         return (end, Err(WriteFailure::RolledBack(error)));
                     }
                     _ => return (end, Err(WriteFailure::Torn(error))),
@@ -670,6 +680,22 @@ fn contains_at(file: &dyn DiskFile, bytes: &[u8], mut pos: u64) -> io::Result<bo
         pos += expected.len() as u64;
     }
     Ok(true)
+}
+
+/// Returns whether a failed write of `bytes` at `pos` has left a sector neither complete nor blank. In doubt it returns true.
+fn has_stopped_inside_sector(file: &dyn DiskFile, bytes: &[u8], mut pos: u64) -> bool {
+    let (first, rest) = bytes.split_at(bytes.len().min((SECTOR_BYTES - pos % SECTOR_BYTES) as usize));
+    for expected in [first].into_iter().chain(rest.chunks(SECTOR_BYTES as usize)) {
+        let found = &mut [0; SECTOR_BYTES as usize][..expected.len()];
+        if file.read_at(found, pos).is_err() {
+            return true;
+        }
+        if found != expected {
+            return found.iter().any(|byte| *byte != 0);
+        }
+        pos += expected.len() as u64;
+    }
+    false
 }
 
 fn earlier_sync_error() -> io::Error {

@@ -378,20 +378,20 @@ fn injected_faults_fail_the_selected_operations() {
 #[test]
 fn capacity_limit_is_shared_by_all_files() {
     let fixture = fixture();
-    fixture.disk.set_capacity(Some(100));
+    fixture.disk.set_capacity(Some(1200));
     let (one, two) = (fixture.create("one"), fixture.create("two"));
-    one.write_at(&[1; 60], 0).unwrap();
-    assert_eq!(two.reserve(50).unwrap_err().raw_os_error(), crate::sys::error_from_errno(ENOSPC).raw_os_error());
+    one.write_at(&[1; 600], 0).unwrap();
+    assert_eq!(two.reserve(601).unwrap_err().raw_os_error(), crate::sys::error_from_errno(ENOSPC).raw_os_error());
     two.set_len(0).unwrap();
     assert_eq!(
-        two.write_at(&[1; 50], 0).unwrap_err().raw_os_error(),
+        two.write_at(&[1; 601], 0).unwrap_err().raw_os_error(),
         crate::sys::error_from_errno(ENOSPC).raw_os_error()
     );
-    assert_eq!(two.len().unwrap(), 40, "the write should fill the remaining space");
-    one.write_at(&[2; 60], 0).unwrap();
+    assert_eq!(two.len().unwrap(), 512, "the write should fill the sectors that fit");
+    one.write_at(&[2; 600], 0).unwrap();
     drop(one);
     fixture.disk.remove_file(&fixture.path.join("one")).unwrap();
-    two.write_at(&[1; 100], 0).unwrap();
+    two.write_at(&[1; 1200], 0).unwrap();
 }
 
 #[test]

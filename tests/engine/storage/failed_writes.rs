@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Fault, OperationKind};
-use thalweg::{Ack, Broker, BrokerConfig, Producer, ProducerConfig, ProducerRecord, TopicConfig};
+use thalweg::simulation::{Fault, OperationKind, SyncPoint};
+use thalweg::{Ack, Broker, BrokerConfig, Durability, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::support::{SimulatedBroker, all_values, before_each_operation, in_virtual_time, stall_writer, tp};
 
@@ -100,5 +100,25 @@ fn failed_write_that_cannot_be_read_back_fails_its_partition() {
             assert_eq!(stored(&simulated.broker), "a", "{case}");
             assert_eq!(stored_after_restart(simulated), expected, "{case}");
         }
+    }
+}
+
+/// A power cut could otherwise keep the half-written sector beside later ones, which recovery must take for corruption.
+#[test]
+fn retry_syncs_the_truncation_only_if_the_write_has_stopped_inside_a_sector() {
+    for (stop, expected_syncs) in [(BATCH_BYTES, 0), (1024, 0), (300, 1), (1100, 1)] {
+        let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().durability(Durability::Os));
+        let SimulatedBroker { broker, disk, .. } = &simulated;
+        let producer = broker.producer(ProducerConfig::new().enable_idempotence(false).retries(0)).unwrap();
+        send(&producer, "-").unwrap().wait().unwrap();
+        let value = "x".repeat(100_000);
+        let append = || producer.send(ProducerRecord::new("t", &value).timestamp(1)).unwrap().wait();
+
+        disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).written(stop - BATCH_BYTES).for_ever());
+        append().unwrap_err();
+        disk.heal();
+        let syncs = disk.count(SyncPoint::Commit);
+        append().unwrap();
+        assert_eq!(disk.count(SyncPoint::Commit) - syncs, expected_syncs, "the write has stopped at {stop}");
     }
 }
