@@ -1,7 +1,8 @@
 //! A block device with an ext4 file system, which a test can make fail. It requires root.
 //!
-//! It is a loop device whose capacity is reduced to almost nothing. The kernel then returns an I/O error for every
-//! access that the page cache cannot serve, as it does for an unplugged disk.
+//! It is a loop device on top of another one, which becomes read-only and loses almost all of its capacity. The kernel then returns an
+//! I/O error for every access that the page cache cannot serve, as it does for an unplugged disk. The upper device keeps its capacity,
+//! because ext4 takes an uncached block beyond the end for a lack of memory, and then retries a sync for ever.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -55,6 +56,7 @@ impl Device {
             run(Command::new("sync").arg("-f").arg(self.root())).unwrap(); // otherwise e2fsck could not repair it
         }
         fs::copy(self.image(), self.saved_image()).unwrap();
+        self.set_read_only(true).unwrap(); // a write beyond the end would report a full disk
         self.set_capacity(LEN_FAILED);
     }
 
@@ -63,6 +65,7 @@ impl Device {
         let mut image = File::options().write(true).open(self.image()).unwrap();
         io::copy(&mut File::open(self.saved_image()).unwrap(), &mut image).unwrap();
         self.set_capacity(LEN);
+        self.set_read_only(false).unwrap();
     }
 
     /// Exhausts the backing storage, like an overcommitted thin-provisioned device. Until [`refill`](Device::refill),
@@ -80,8 +83,16 @@ impl Device {
 
     fn set_capacity(&self, bytes: u64) {
         File::options().write(true).open(self.image()).unwrap().set_len(bytes).unwrap();
-        let device = run(Command::new("losetup").args(["-n", "-O", "NAME", "-j"]).arg(self.image())).unwrap();
-        run(Command::new("losetup").args(["-c", &device])).unwrap();
+        run(Command::new("losetup").args(["-c", &self.lower_device().unwrap()])).unwrap();
+    }
+
+    fn set_read_only(&self, is_read_only: bool) -> Result<(), String> {
+        let flag = if is_read_only { "--setro" } else { "--setrw" };
+        run(Command::new("blockdev").args([flag, &self.lower_device()?])).map(drop)
+    }
+
+    fn lower_device(&self) -> Result<String, String> {
+        run(Command::new("losetup").args(["-n", "-O", "NAME", "-j"]).arg(self.image()))
     }
 
     /// Remounts the file system, which drops its page cache as a reboot would.
@@ -94,7 +105,12 @@ impl Device {
     }
 
     fn mount_again(&self) -> Result<(), String> {
-        run(Command::new("mount").args(["-o", "loop"]).arg(self.image()).arg(self.root())).map(drop)
+        let lower = run(Command::new("losetup").args(["--find", "--show"]).arg(self.image()))?;
+        let upper = run(Command::new("losetup").args(["--find", "--show", "--direct-io=on", &lower]));
+        let mounted = upper.clone().and_then(|upper| run(Command::new("mount").arg(upper).arg(self.root())));
+        // The kernel detaches each device when its last user is gone.
+        run(Command::new("losetup").arg("--detach").args(upper).arg(lower))?;
+        mounted.map(drop)
     }
 
     fn root(&self) -> PathBuf {
@@ -112,6 +128,7 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
+        let _ = self.set_read_only(false); // the flag would apply to the next user of the loop device
         let umount = |lazily: &[&str], mount_point: &Path| run(Command::new("umount").args(lazily).arg(mount_point));
         for mount_point in [self.root(), self.dir.path().join("memory")] {
             let _ = umount(&[], &mount_point).or_else(|_| umount(&["-l"], &mount_point)); // a failed test may still have files open
