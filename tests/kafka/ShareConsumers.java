@@ -1,9 +1,11 @@
 import java.time.Duration;
 import java.util.*;
+import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.GroupIdNotFoundException;
 import org.apache.kafka.common.serialization.*;
 
 /**
@@ -50,8 +52,14 @@ public class ShareConsumers {
     }
 
     static boolean hasPartition(Admin admin, String group) throws Exception {
-        return admin.describeShareGroups(List.of(group)).all().get().get(group).members().stream()
-            .anyMatch(member -> !member.assignment().topicPartitions().isEmpty());
+        try {
+            return admin.describeShareGroups(List.of(group)).all().get().get(group).members().stream()
+                .anyMatch(member -> !member.assignment().topicPartitions().isEmpty());
+        } catch (ExecutionException error) {
+            // The group exists only after the consumer's first heartbeat.
+            if (error.getCause() instanceof GroupIdNotFoundException) return false;
+            throw error;
+        }
     }
 
     static void stay(String server, String group, String reset) throws Exception {
