@@ -174,7 +174,7 @@ impl InFlightRecords {
             }
             StateAfterDelivery::Delayed { until, .. } => {
                 self.delayed.insert(first, DelayedOffsetRun { last, due: due_time(until), delivery_count: count });
-                !self.key_ordering.retries_keep_their_turn() && self.unblock_keys(first, last)
+                self.let_same_key_overtake(first, last)
             }
         }
     }

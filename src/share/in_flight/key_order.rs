@@ -1,5 +1,6 @@
 //! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
-//! are unfinished. With a limit above one, a record that waits for a retry does not count, because such a limit promises no order.
+//! are unfinished. With a limit above one, a record that waits for a retry or for another job does not count, because such a
+//! limit promises no order.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -100,6 +101,12 @@ impl PerKeyOrdering {
     /// Returns whether the record at `offset` must wait for other records with its key.
     pub(super) fn would_block(&self, key: u64, offset: Offset) -> bool {
         self.extra_heads < self.heads_of(key).len() && !self.key_hash_by_head.contains_key(&offset)
+    }
+
+    /// Returns whether a record of `key` below `offset` is blocked. A retry can be, if it was overtaken.
+    pub(super) fn has_blocked_record_before(&self, key: u64, offset: Offset) -> bool {
+        let first_run = self.queue_by_key_hash.get(&key).and_then(|queue| queue.blocked_offset_runs.front());
+        first_run.is_some_and(|(first, _)| *first < offset)
     }
 
     /// Registers the in-flight record at `offset` as a head of `key`, unless the key has reached its limit.

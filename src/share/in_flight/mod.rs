@@ -272,6 +272,24 @@ impl InFlightRecords {
         self.due_retries_and_unblocked.push_unblocked(heads, self.log_end)
     }
 
+    /// Passes the turns of the delayed records from `first` to `last` on to later ones with their keys, unless the limit per key promises
+    /// an order. Returns whether that has unblocked any.
+    fn let_same_key_overtake(&mut self, first: Offset, last: Offset) -> bool {
+        !self.key_ordering.retries_keep_their_turn() && self.unblock_keys(first, last)
+    }
+
+    /// Passes on the turn of a record that was deferred for another job, which may be a retry that is blocked behind it. Returns
+    /// whether that has unblocked a record.
+    pub(super) fn pass_on_turn_of_deferred(&mut self, offset: Offset) -> bool {
+        let Some(key) = self.key_ordering.key_hash_at_offset(offset) else { return false };
+        if !self.key_ordering.has_blocked_record_before(key, offset) {
+            return self.let_same_key_overtake(offset, offset);
+        }
+        let has_unblocked = self.unblock_keys(offset, offset);
+        self.register_key(offset, key); // it keeps its place behind the earlier record
+        has_unblocked
+    }
+
     /// Marks the records from `first` to `last` as finished without delivering them. The range may extend beyond the
     /// share-partition end offset. None of its records may be acquired, or waiting for an earlier record with the same
     /// key.

@@ -295,6 +295,9 @@ impl SharePartition {
                 || lock.has_handler
                     && overruns.defer_if_handler_conflicts(first, key, now + HANDLER_CONFLICT_DELAY_MICROS, defer)
             {
+                if admission == Admission::Defer {
+                    state.must_wake_members |= state.in_flight.pass_on_turn_of_deferred(first);
+                }
                 self.schedule_timer(state);
                 return None;
             }

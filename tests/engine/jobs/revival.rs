@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::TopicPartition;
 use thalweg::admin::OffsetReset;
-use thalweg::queue::{JobStatus, Priority, QueueConfig};
+use thalweg::queue::{End, JobStatus, Priority, QueueConfig};
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
 
 use super::world::{DONE, HOUR, RESTARTS, Restart, SECOND, World};
@@ -142,6 +142,44 @@ fn revived_job_and_its_successor_with_the_same_key_run_in_turn() {
         first.accept().wait().unwrap();
         assert_eq!(w.run_all().len(), 1);
     }
+}
+
+#[test]
+fn revived_jobs_that_wait_for_a_retry_do_not_use_up_the_limit_of_its_record_key() {
+    let w = World::with(QueueConfig::new().concurrency_per_key(2));
+    for job in ["a", "b", "c"] {
+        w.q.job(job).key("customer").unique("key").push().wait().unwrap();
+        assert_eq!(w.run_all(), [job]);
+    }
+    let w = rewind(w);
+    w.take().end(End::Postpone(SECOND)).wait().unwrap();
+    assert!(w.try_take().is_none());
+    w.advance(2 * SECOND);
+    assert_eq!(w.run_all(), ["a", "b", "c"]);
+}
+
+#[test]
+fn revived_job_lets_the_retry_that_it_waits_for_pass_after_the_limit_is_lowered_to_one() {
+    let w = World::with(QueueConfig::new().concurrency_per_key(2));
+    for job in ["a", "b"] {
+        w.q.job(job).key("customer").unique("key").push().wait().unwrap();
+        assert_eq!(w.run_all(), [job]);
+    }
+    let w = rewind(w);
+    for job in ["overtaking", "last"] {
+        w.q.job(job).key("customer").push().wait().unwrap();
+    }
+    w.take().end(End::Postpone(10 * SECOND)).wait().unwrap();
+    let overtaking = w.take();
+    assert_eq!(overtaking.text(), "overtaking");
+    let _lowered = w.broker.queue_with("q", QueueConfig::new().concurrency_per_key(1)).unwrap();
+    overtaking.accept().wait().unwrap();
+    let mut jobs = Vec::new();
+    for _ in 0..12 {
+        w.advance(SECOND);
+        jobs.extend(w.run_all());
+    }
+    assert_eq!(jobs, ["a", "b", "last"]);
 }
 
 #[test]
