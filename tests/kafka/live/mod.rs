@@ -29,8 +29,7 @@ const SKIPPED: i32 = 77;
 /// Runs a script in `tests/kafka`. Prints a notice and returns `None` if Kafka is missing.
 fn script(name: &str, arguments: &[&str]) -> Option<Output> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka").join(name);
-    // The TTL stops a broker that a killed test leaves running.
-    let output = Command::new("bash").arg(script).args(arguments).env("THALWEG_KAFKA_TTL", "120").output().unwrap();
+    let output = Command::new("bash").arg(script).args(arguments).output().unwrap();
     if output.status.code() == Some(SKIPPED) {
         println!("skipped: {}", String::from_utf8_lossy(&output.stderr).trim());
         return None;
