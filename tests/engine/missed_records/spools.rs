@@ -64,6 +64,7 @@ fn size_and_age_of_one_check_are_reported_separately() {
 }
 
 #[test]
+#[cfg(all(unix, not(thalweg_portable)))]
 fn only_the_applications_deletion_marks_a_spool_through_a_connection() {
     for (is_once, expected) in [(true, vec![]), (false, vec![entry("t/", RetentionBytes, 6)])] {
         let store = TestDir::new();
