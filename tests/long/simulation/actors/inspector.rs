@@ -12,7 +12,7 @@ use super::jobs::QUEUE;
 use super::readers::read_to_end;
 use crate::models::faults::Need;
 use crate::models::misses::check_misses_are_possible;
-use crate::models::read::Read;
+use crate::models::read::{Batch, Read};
 use crate::models::space::Waste;
 use crate::models::topics::{CHANGING, Place, STABLE, TOPICS, partition_name};
 use crate::offline::{entries, segments};
@@ -176,19 +176,23 @@ impl Actors<'_> {
         }
     }
 
-    /// Returns about how many bytes the newest record of each key takes, in a batch of its own. Tombstones stay for a day.
+    /// Returns about how many bytes the newest record of each key takes, in a batch of its own. Tombstones stay for a day. A marker
+    /// that one compaction has found obsolete stays until the next one, which the marker does not cause.
     fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
         let log = self.broker.partition(partition).ok()?;
         let (mut sizes, mut offset, end) = (BTreeMap::new(), log.log_start().ok()?, log.high_watermark().ok()?);
+        let mut marker_bytes = 0;
         while offset < end {
             let fetched = log.fetch(offset, &FetchOptions::new()).ok().filter(|it| offset < it.next_offset())?;
             offset = fetched.next_offset();
+            let batches = fetched.slices().flat_map(|slice| Batch::parse_all(&slice));
+            marker_bytes += batches.filter(|batch| batch.is_expiring_marker).map(|batch| batch.len as u64).sum::<u64>();
             for record in &fetched.decode(true).ok()? {
                 let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
                 sizes.insert(key.to_vec(), BATCH_OVERHEAD_BYTES + (key.len() + value.len()) as u64);
             }
         }
-        Some(sizes.values().sum())
+        Some(sizes.values().sum::<u64>() + marker_bytes)
     }
 
     pub(super) fn has_store_limit(&self) -> bool {

@@ -40,6 +40,8 @@ pub(crate) struct Batch {
     pub(crate) offsets: Range<Offset>,
     pub(crate) len: usize,
     pub(crate) is_transactional: bool,
+    /// Whether this is a transaction marker to which a compaction has given a delete horizon.
+    pub(crate) is_expiring_marker: bool,
 }
 
 impl Seen {
@@ -59,11 +61,20 @@ impl Seen {
 impl Batch {
     /// Returns the batches at the start of `bytes`, up to their end or to zeros.
     pub(crate) fn parse_all(mut bytes: &[u8]) -> Vec<Batch> {
+        const TRANSACTIONAL: u8 = 0x10;
+        const CONTROL: u8 = 0x20;
+        const DELETE_HORIZON: u8 = 0x40;
         let mut batches = Vec::new();
         while bytes.get(16) == Some(&2) {
             let field = |at: Range<usize>| bytes[at].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte));
             let (base, len) = (field(0..8), 12 + field(8..12) as usize);
-            batches.push(Batch { offsets: base..base + field(23..27) + 1, len, is_transactional: bytes[22] & 16 != 0 });
+            let has_attribute = |bit: u8| bytes[22] & bit != 0;
+            batches.push(Batch {
+                offsets: base..base + field(23..27) + 1,
+                len,
+                is_transactional: has_attribute(TRANSACTIONAL),
+                is_expiring_marker: has_attribute(CONTROL) && has_attribute(DELETE_HORIZON),
+            });
             bytes = bytes.get(len..).expect("D6: a batch is incomplete");
         }
         batches
