@@ -184,6 +184,10 @@ impl Process {
         &self.world.environment.clock
     }
 
+    pub(crate) fn may_have_expired_offset(&self, committed_at: Moment) -> bool {
+        self.world.environment.may_have_expired_offset(committed_at)
+    }
+
     pub(crate) fn traps(&self) -> MutexGuard<'_, Traps> {
         lock(&self.traps)
     }

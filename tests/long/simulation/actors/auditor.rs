@@ -30,6 +30,9 @@ impl Actors<'_> {
             let before = self.observe_misses(&logs)?;
             thread::sleep(millis(&[100, 1000, 3000]));
             let after = self.observe_misses(&logs)?;
+            if committed.is_some() && process.may_have_expired_offset(start) {
+                return Some(()); // the group misses the rest of the log when its offset expires, and no record after that
+            }
             check_reported_misses(&process.plan, &process.models().logs, readers, &before, &after);
             Some(())
         });

@@ -37,7 +37,7 @@ pub(crate) struct Environment {
 
 impl Environment {
     /// Returns whether an offset that was committed at `since` may have expired.
-    fn may_have_expired_offset(&self, since: Moment) -> bool {
+    pub(crate) fn may_have_expired_offset(&self, since: Moment) -> bool {
         let is_old = since.time + groups::OFFSET_RETENTION < elapsed() + Duration::from_millis(1); // the engine rounds
         self.plan.has(Feature::ShortOffsetRetention) && (is_old || self.clock.has_jumped_since(since))
     }
