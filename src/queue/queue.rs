@@ -155,7 +155,8 @@ impl QueueConfig {
     }
 
     /// Lets at most `count` jobs with the same key run at a time. They first start in the order of sending. A job that waits
-    /// for a retry keeps its turn only with a limit of one. The range is 1 to 100,000. Jobs without a key are not limited.
+    /// for a retry, or for another job with its unique key, keeps its turn only with a limit of one. The range is 1 to 100,000. Jobs
+    /// without a key are not limited.
     pub fn concurrency_per_key(mut self, count: usize) -> Self {
         self.group = self.group.share_order(ShareOrder::Key).share_key_concurrency(count);
         self

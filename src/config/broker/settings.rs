@@ -50,7 +50,8 @@ settings! {
         fetch_max_bytes(bytes): usize = 57_671_680, get_fetch_max_bytes;
 
         /// `fetch.cross.segments` (not a Kafka key): whether a fetch continues into the next segment until it reaches its
-        /// limits. Default true. With false, a fetch reads one segment, as in Kafka.
+        /// limits. Default true. With false, a fetch reads one segment, as in Kafka. So does a fetch whose segments were
+        /// replaced twice while it read them.
         ///
         /// ```
         /// # use thalweg::BrokerConfig;

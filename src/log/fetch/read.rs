@@ -238,6 +238,9 @@ impl Fetched {
 /// Bytes per fetch in [`Log::for_each_batch`].
 const SCAN_FETCH_BYTES: Cap<usize> = Cap::new(1 << 20, 256);
 
+/// After this many attempts, a fetch stays within one segment, because compaction can replace segments faster than it reads many.
+const CROSSING_ATTEMPTS_MAX: u64 = 2;
+
 impl Log {
     /// Reads whole batches from `offset` on, within `budget`. An offset between the high watermark and the log end
     /// offset returns no batches.
@@ -258,7 +261,7 @@ impl Log {
     }
 
     /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
-    pub(super) fn fetch_with_retry<T>(&self, fetch: impl Fn(&SegmentList) -> Result<Option<T>>) -> Result<T> {
+    pub(super) fn fetch_with_retry<T>(&self, mut fetch: impl FnMut(&SegmentList) -> Result<Option<T>>) -> Result<T> {
         self.refresh_from_disk()?;
         loop {
             let view = self.view.load();
@@ -529,10 +532,16 @@ impl Log {
         offset: Offset,
         budget: FetchBudget,
     ) -> Result<Fetched> {
-        match level {
-            IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
-            IsolationLevel::ReadCommitted => self.fetch_with_retry(|view| self.fetch_up_to_lso(view, offset, budget)),
-        }
+        let mut attempts = 0;
+        self.fetch_with_retry(|view| {
+            attempts += 1;
+            let may_cross_segments = budget.may_cross_segments && attempts <= CROSSING_ATTEMPTS_MAX;
+            let budget = FetchBudget { may_cross_segments, ..budget };
+            match level {
+                IsolationLevel::ReadUncommitted => self.fetch_from_segment_list(view, offset, budget).map(Some),
+                IsolationLevel::ReadCommitted => self.fetch_up_to_lso(view, offset, budget),
+            }
+        })
     }
 
     /// Fetches committed records without stopping at the last stable offset, so it also returns those that follow a

@@ -1,5 +1,6 @@
 //! The fetch API: reading partitions by offset, with and without waiting.
 
+mod beside_compaction;
 mod by_offset;
 mod concurrent_waits;
 mod corrupt_kafka_logs;
