@@ -92,6 +92,10 @@ impl<'a> Actors<'a> {
             (0..if is_used { 1 + below(count_max) } else { 0 }).map(|number| spawn(number).unwrap()).collect()
         };
         let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
+        if has_queue && self.has_store_limit() {
+            // The calls since the open can have taken seconds, in which no inspector has watched the store.
+            self.process.models().jobs.on_full_store(self.process.now());
+        }
         spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
         spawn("copier", 2, plan.has(Feature::Pipeline), Self::copy_records);
         spawn("worker", 2, has_queue, Self::work);
