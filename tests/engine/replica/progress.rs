@@ -26,7 +26,9 @@ impl Gate {
     }
 
     fn wait_for_request(&self) {
-        drop(self.changed.wait_while(self.state.lock().unwrap(), |(count, _)| *count == 0));
+        let waited = self.changed.wait_timeout_while(self.state.lock().unwrap(), MINUTE, |(count, _)| *count == 0);
+        let has_timed_out = waited.unwrap().1.timed_out();
+        assert!(!has_timed_out, "{} has sent no request", self.thread);
     }
 
     fn open(&self) {
@@ -57,20 +59,21 @@ fn points_and_manifests_pass_a_pack_that_hangs() {
     let rig = Rig::new();
     let config = rig.config().replica_interval(2 * MINUTE);
     let broker = rig.disk.open_broker_with_threads(&rig.path("data"), config).unwrap();
+    flush(&broker); // otherwise the first manifest would race with the topic, and the next one would be due at another point
     broker.create_topic("t", 1, TopicConfig::new().retention(None)).unwrap();
     flush(&broker);
     let (gate, value) = (Gate::hold(&rig.store, "thalweg-pack"), "x".repeat(10_000));
-    (0..5).for_each(|_| _ = publish(&broker, &value));
+    (0..6).for_each(|_| _ = publish(&broker, &value)); // one is a manifest, and five increments begin a round
     gate.wait_for_request();
     let before = uploaded_bytes(&broker);
     (0..13).for_each(|_| _ = publish(&broker, &value));
     assert!(uploaded_bytes(&broker) - before < 13 * 11_500, "no point uploads old bytes");
     assert!(2 < rig.objects().keys().filter(|name| name.contains("manifests")).count());
-    assert_eq!(rig.newest_values().len(), 18);
+    assert_eq!(rig.newest_values().len(), 19);
     gate.open();
     broker.close().unwrap();
     flush(&rig.open("data"));
-    assert_eq!(rig.newest_values().len(), 18);
+    assert_eq!(rig.newest_values().len(), 19);
     rig.assert_intact();
 }
 
