@@ -303,6 +303,11 @@ impl Plan {
         topics.flat_map(move |topic| (0..count(topic)).map(move |number| (topic, number)))
     }
 
+    /// Returns whether the broker's limits usually let one fetch return a whole log.
+    pub(crate) fn can_fetch_whole_logs(&self) -> bool {
+        self.fetch_crosses_segments && 1 << 20 <= self.fetch_bytes_max
+    }
+
     pub(crate) fn may_lower_caps(&self) -> bool {
         0 < self.lowered_caps_eighths
     }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::{
     Error, ErrorKind, FetchOptions, Fetched, Fetcher, IsolationLevel, Offset, OffsetSpec, Partition, ReadOnlyBroker,
 };
@@ -21,13 +23,20 @@ use crate::plan::Feature;
 use crate::process::Phase;
 use crate::random::{below, millis, one_in, pick};
 
+const FETCHES_WITHOUT_PAUSE_MAX: usize = 20;
+
 pub(super) fn isolation_level(is_committed_only: bool) -> IsolationLevel {
     if is_committed_only { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted }
 }
 
 /// Continues `read` up to the end of the log. If its offset has been deleted, it begins again at the start of the log.
-pub(crate) fn read_to_end(log: &Partition, mut read: Read) -> thalweg::Result<Read> {
+pub(crate) fn read_to_end(log: &Partition, read: Read) -> thalweg::Result<Read> {
+    read_in_steps(log, read, || ())
+}
+
+fn read_in_steps(log: &Partition, mut read: Read, mut before_fetch: impl FnMut()) -> thalweg::Result<Read> {
     loop {
+        before_fetch();
         match log.fetch(read.offsets.end, &FetchOptions::new().isolation_level(isolation_level(read.is_committed_only)))
         {
             Err(_) if read.offsets.end < log.log_start()? => {
@@ -214,7 +223,16 @@ impl Actors<'_> {
     pub(super) fn read_whole_log(&self, place: Place, is_committed_only: bool) -> Option<Read> {
         let (name, empty) = (partition_name(place), Read::new(place, self.process.now(), is_committed_only, 0));
         let is_expected = |error: &Error| self.is_explained_by_deletion(error, place, empty.start);
-        let read = || read_to_end(&*self.broker.partition(&name)?, empty.clone());
+        // If a log that fits into one fetch needs many, compaction has shortened each to one segment after two long attempts.
+        // Such a read advances, but without pauses it would count as a busy loop.
+        let mut fetches = 0;
+        let pause = || {
+            fetches += 1;
+            if self.process.plan.can_fetch_whole_logs() && FETCHES_WITHOUT_PAUSE_MAX < fetches {
+                thread::sleep(Duration::from_secs(1));
+            }
+        };
+        let read = || read_in_steps(&*self.broker.partition(&name)?, empty.clone(), pause);
         self.process.try_call(Need::Read(place), format!("read all of {name}"), is_expected, read)?.ok()
     }
 
