@@ -18,6 +18,10 @@ macro_rules! features {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Feature { $($($name,)*)* }
 
+        impl Feature {
+            pub(crate) const ALL: &[Feature] = &[$($(Feature::$name,)*)*];
+        }
+
         $(const $group: &[Feature] = &[$(Feature::$name),*];)*
     };
 }

@@ -34,8 +34,12 @@ pub(crate) fn run(scenario: Scenario) -> Report {
     };
     let world = Arc::new(OnceLock::new());
     let (path, shared) = (root.path().canonicalize().unwrap(), Arc::clone(&world));
-    let mut outcome =
-        simulation.run(move || lifecycle::run(shared.get_or_init(|| Arc::new(World::new(scenario, path)))));
+    let mut outcome = simulation.run(move || {
+        let world = shared.get_or_init(|| Arc::new(World::new(scenario, path)));
+        if scenario.filter.iter().all(|feature| world.environment.plan.has(*feature)) {
+            lifecycle::run(world);
+        }
+    });
     let world = world.get().unwrap();
     let history = std::mem::take(&mut *lock(&world.history));
     outcome.digest ^= history.digest();

@@ -3,6 +3,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
+//! | `THALWEG_FEATURES` | the [features](Feature) without which the random search passes over a seed, separated by commas |
 //! | `THALWEG_FAIL_ON` | the names of [known faults](crate::known_faults) that fail their run, separated by commas |
 //! | `THALWEG_FAILURES_MAX` | the number of failures after which the search stops; the default is 1 |
 //! | `THALWEG_AIM` | the interruption of one seed of the enumeration, as its failure has printed it |
@@ -17,12 +18,14 @@ use thalweg::simulation::SyncPoint;
 
 use crate::aims::Aim;
 use crate::known_faults::KNOWN_FAULTS;
+use crate::plan::Feature;
 use crate::run::Report;
 
 pub(crate) struct Variables {
     pub(crate) seeds: Range<u64>,
     /// Whether the user has chosen the seeds.
     pub(crate) has_seeds: bool,
+    pub(crate) features: &'static [Feature],
     pub(crate) fail_on: String,
     pub(crate) aim: Option<Aim>,
     pub(crate) omitted: Vec<SyncPoint>,
@@ -53,12 +56,19 @@ fn parse_sync_point(name: &str) -> SyncPoint {
     *point.unwrap_or_else(|| panic!("THALWEG_OMIT has {name:?}, but the sync points are {:?}", SyncPoint::ALL))
 }
 
+fn parse_feature(name: &str) -> Feature {
+    let feature = Feature::ALL.iter().find(|feature| format!("{feature:?}") == name);
+    *feature.unwrap_or_else(|| panic!("THALWEG_FEATURES has {name:?}, but the features are {:?}", Feature::ALL))
+}
+
 impl Variables {
     /// Reads all variables, and panics if one is invalid. Without `THALWEG_SEEDS`, the search has `default_count` seeds.
     pub(crate) fn read(default_count: u64) -> Self {
         let seeds = text("THALWEG_SEEDS").map_or(Some(0..default_count), |text| parse_seeds(&text));
         let seeds =
             seeds.expect("THALWEG_SEEDS must be a seed, or a non-empty range such as 0..1000, which excludes its end");
+        let features = text("THALWEG_FEATURES").unwrap_or_default();
+        let features = Vec::from_iter(features.split_terminator(',').map(parse_feature)).leak();
         let [fail_on, shown] = ["THALWEG_FAIL_ON", "THALWEG_SHOW"].map(|name| text(name).unwrap_or_default());
         for name in fail_on.split_terminator(',') {
             assert!(KNOWN_FAULTS.contains(&name), "THALWEG_FAIL_ON: known_faults.rs has no entry {name:?}");
@@ -72,6 +82,7 @@ impl Variables {
         Variables {
             seeds,
             has_seeds: text("THALWEG_SEEDS").is_some(),
+            features,
             fail_on,
             aim,
             omitted,

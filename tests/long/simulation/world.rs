@@ -20,6 +20,8 @@ pub(crate) struct Scenario {
     pub(crate) seed: u64,
     /// The features that the plan must have.
     pub(crate) focus: &'static [Feature],
+    /// The run ends at once if its seed has not chosen all of these features.
+    pub(crate) filter: &'static [Feature],
     /// Whether branches follow calls. Otherwise they follow only the hit of the aim, and the omitted sync.
     pub(crate) has_branches: bool,
     pub(crate) aim: Option<Aim>,
