@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::queue::{Delivery, End, JobStatus, Queue, QueueConfig, WaitReason};
 use thalweg::simulation::TestBroker;
-use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
+use thalweg::{BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::log_capture::{capture_log, capture_warnings};
 use crate::support::{HOUR, TestDir, eventually};
@@ -239,9 +239,9 @@ fn reject_and_retry_after_count_during_the_grace_period() {
 #[cfg(all(unix, not(thalweg_portable)))]
 fn connected_worker_neither_renews_nor_closes_by_waiting_for_its_owner() {
     let store = TestDir::new();
-    let owner = Broker::open(store.dir.path()).unwrap();
+    let owner = thalweg::Broker::open(store.dir.path()).unwrap();
     let config = thalweg::ConnectionConfig::new().reconnect_timeout(Duration::from_millis(50));
-    let connection = Broker::connect_with(store.dir.path(), config).unwrap();
+    let connection = thalweg::Broker::connect_with(store.dir.path(), config).unwrap();
     let queue = connection.queue_with("q", QueueConfig::new().max_attempts(1)).unwrap();
     ["a", "b"].iter().for_each(|job| _ = queue.job(job).push().wait().unwrap());
     let mut jobs = take_all(&queue);
