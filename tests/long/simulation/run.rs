@@ -21,6 +21,7 @@ pub(crate) struct Report {
     /// The number of syncs at each site at which the run could have been interrupted.
     pub(crate) sites: BTreeMap<Site, usize>,
     pub(crate) has_missed_aim: bool,
+    pub(crate) passes_filter: bool,
 }
 
 pub(crate) fn run(scenario: Scenario) -> Report {
@@ -36,7 +37,7 @@ pub(crate) fn run(scenario: Scenario) -> Report {
     let (path, shared) = (root.path().canonicalize().unwrap(), Arc::clone(&world));
     let mut outcome = simulation.run(move || {
         let world = shared.get_or_init(|| Arc::new(World::new(scenario, path)));
-        if scenario.filter.iter().all(|feature| world.environment.plan.has(*feature)) {
+        if world.passes_filter() {
             lifecycle::run(world);
         }
     });
@@ -44,5 +45,13 @@ pub(crate) fn run(scenario: Scenario) -> Report {
     let history = std::mem::take(&mut *lock(&world.history));
     outcome.digest ^= history.digest();
     let (aims, branches) = (world.aims(), world.branches().taken());
-    Report { scenario, outcome, history, branches, sites: aims.reachable_syncs(), has_missed_aim: aims.is_waiting() }
+    Report {
+        scenario,
+        outcome,
+        history,
+        branches,
+        sites: aims.reachable_syncs(),
+        has_missed_aim: aims.is_waiting(),
+        passes_filter: world.passes_filter(),
+    }
 }

@@ -3,7 +3,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
-//! | `THALWEG_FEATURES` | the [features](Feature) without which the random search passes over a seed, separated by commas |
+//! | `THALWEG_FEATURES` | [features](Feature), separated by commas; the random search runs only the seeds that have all of them |
 //! | `THALWEG_FAIL_ON` | the names of [known faults](crate::known_faults) that fail their run, separated by commas |
 //! | `THALWEG_FAILURES_MAX` | the number of failures after which the search stops; the default is 1 |
 //! | `THALWEG_AIM` | the interruption of one seed of the enumeration, as its failure has printed it |

@@ -70,6 +70,10 @@ impl World {
         }
     }
 
+    pub(crate) fn passes_filter(&self) -> bool {
+        self.scenario.filter.iter().all(|feature| self.environment.plan.has(*feature))
+    }
+
     pub(crate) fn aims(&self) -> MutexGuard<'_, Aims> {
         lock(&self.aims)
     }

@@ -223,8 +223,8 @@ impl Actors<'_> {
     pub(super) fn read_whole_log(&self, place: Place, is_committed_only: bool) -> Option<Read> {
         let (name, empty) = (partition_name(place), Read::new(place, self.process.now(), is_committed_only, 0));
         let is_expected = |error: &Error| self.is_explained_by_deletion(error, place, empty.start);
-        // If a log that fits into one fetch needs many, compaction has shortened each to one segment after two long attempts.
-        // Such a read advances, but without pauses it would count as a busy loop.
+        // While compaction replaces segments, a fetch can read the log twice and then return only one segment. A read of many such
+        // fetches advances, but without pauses it would count as a busy loop.
         let mut fetches = 0;
         let pause = || {
             fetches += 1;
