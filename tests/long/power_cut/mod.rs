@@ -22,6 +22,7 @@ mod job_transfers;
 mod jobs;
 mod journal;
 mod journal_faults;
+mod journal_reuse;
 mod many_partitions;
 mod mapped_appends;
 mod metadata_files;
