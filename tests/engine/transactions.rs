@@ -317,6 +317,26 @@ fn fetch_stops_listing_aborted_transaction_after_compaction_removes_its_marker()
 }
 
 #[test]
+fn compaction_spares_aborted_records_in_a_young_segment_that_contains_the_log_start() {
+    let config = no_fsync().cleanup_policy(CleanupPolicy::CompactAndDelete).internal_segment_bytes(1000);
+    let world = SimulatedBroker::with_topic(1, config.min_compaction_lag(10 * LONG));
+    let producer = begin(&world.broker, "id");
+    let partition = world.broker.partition(&tp(0)).unwrap();
+    for (value, commits) in [("deleted", true), ("aborted", false), (&"fills the next segment".repeat(35), true)] {
+        write(&producer, 0, value);
+        end(&producer, commits);
+    }
+    partition.delete_records(2).unwrap();
+    let has_aborted_record = || {
+        world.broker.compact_now().unwrap();
+        values(&partition, ReadUncommitted).iter().any(|value| value == "aborted")
+    };
+    assert!(has_aborted_record());
+    world.advance(11 * LONG);
+    assert!(!has_aborted_record());
+}
+
+#[test]
 fn pending_send_does_not_leak_into_next_transaction() {
     for (commits, creates_topic) in [(false, true), (true, true), (false, false)] {
         let world = SimulatedBroker::new(BrokerConfig::new());

@@ -155,9 +155,10 @@ impl<'a> Cleaner<'a> {
         stats.bytes_read += key_scan.bytes_read;
         let scanned_below = key_scan.end_offset;
         let view = log.view.load_full();
+        // The clean part can end within a segment that is too young, for example at the log start offset.
         let segments = durable_segments_below_lso(log, &view)
             .skip_while(|(_, next_base)| *next_base <= cleaned_below)
-            .take_while(|(segment, _)| segment.base() < scanned_below);
+            .take_while(|(segment, next_base)| segment.base() < scanned_below && *next_base <= cleanable_end);
         let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
         drop(view);
         // The key scan can end within the last segment, whose aborted records are removed beyond that point too.
