@@ -85,24 +85,30 @@ impl Jobs {
     /// Returns whether the jobs of the queue may have held as many keys as they are allowed since `since`.
     pub(crate) fn may_lack_room_for_key(&self, number: usize) -> bool {
         let (key, since) = (self.jobs[number].options.key, self.jobs[number].pushed);
-        let may_hold = |job: &&Job| {
-            let has_window = matches!(job.options.key, Some(JobKey::Window(_)));
-            // A dead job keeps its key until its letter is durable.
-            let may_await_letter = job.ended.is_some_and(|(seen, status)| {
+        // A dead job keeps its key until its letter is durable.
+        let may_await_letter = |job: &Job| {
+            job.ended.is_some_and(|(seen, status)| {
                 let may_wait =
                     self.is_disturbed(job) || self.last_full_store.is_some_and(|full| seen.time < full.time + SLACK);
                 status == "dead" && (since.free_since(seen) < FREE_SLACK || may_wait)
-            });
+            })
+        };
+        let may_hold = |job: &&Job| {
+            let has_window = matches!(job.options.key, Some(JobKey::Window(_)));
             job.absence.is_none()
                 && job.options.key != key
-                && (has_window || may_await_letter || job.running().is_some() || job.status_before(since).is_none())
+                && (has_window
+                    || may_await_letter(job)
+                    || job.running().is_some()
+                    || job.status_before(since).is_none())
         };
         let keys: BTreeSet<_> = self.jobs.iter().filter(may_hold).filter_map(|job| job.options.key).collect();
-        // While a job ends, both the job and its window can count.
+        // While a job ends, both the job and its window can count. It can also die because its window could not be synced.
         let is_ending = |job: &&Job| {
             matches!(job.options.key, Some(JobKey::Window(_)))
                 && !job.runs.is_empty()
-                && job.status_before(since).is_none()
+                && (job.status_before(since).is_none()
+                    || job.runs.iter().any(Run::has_succeeded) && may_await_letter(job))
         };
         self.environment.plan.unique_keys_max <= keys.len() + self.jobs.iter().filter(is_ending).count()
     }
