@@ -105,10 +105,10 @@ impl Jobs {
         let keys: BTreeSet<_> = self.jobs.iter().filter(may_hold).filter_map(|job| job.options.key).collect();
         // While a job ends, both the job and its window can count. It can also die because its window could not be synced.
         let is_ending = |job: &&Job| {
+            let may_have_failed_sync = self.is_disturbed(job) && job.runs.iter().any(Run::has_succeeded);
             matches!(job.options.key, Some(JobKey::Window(_)))
                 && !job.runs.is_empty()
-                && (job.status_before(since).is_none()
-                    || job.runs.iter().any(Run::has_succeeded) && may_await_letter(job))
+                && (job.status_before(since).is_none() || may_have_failed_sync && may_await_letter(job))
         };
         self.environment.plan.unique_keys_max <= keys.len() + self.jobs.iter().filter(is_ending).count()
     }
