@@ -12,6 +12,7 @@ mod api;
 #[macro_use]
 mod api_macros;
 mod archive;
+mod commit_2e802d38;
 mod commit_3a0e6625;
 mod commit_3c85d3d;
 mod commit_58814e4d;

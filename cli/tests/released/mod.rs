@@ -5,6 +5,7 @@
 
 #[path = "../../../tests/released/archive.rs"]
 mod archive;
+mod commit_2e802d38;
 mod commit_3a0e6625;
 mod commit_58814e4d;
 mod commit_a97eaebf;
