@@ -1,4 +1,4 @@
-//! Release 0.1.7, commit 2e802d38. It added no setting. Its command is tested in `cli/tests/released`.
+//! Release 0.1.7, commit 2e802d38. It added no configuration key. Its command is tested in `cli/tests/released`.
 //!
 //! It ran the programs of commit b1bcdb67, so the same tests check those directories and the replica. `write.rs` is not a module:
 //! `write.sh` builds it against the release.

@@ -29,6 +29,15 @@ fn command_lines_keep_their_exit_codes() {
 }
 
 #[test]
+fn filters_select_dead_letters() {
+    let dir = Directory::released(CLOSED);
+    for (filter, count) in [("--reason malformed", 1), ("--reason other", 0), ("--count 1", 1), ("--count 0", 0)] {
+        let letters = dir.expect(0, &format!("queue dead-letters states {filter} --json"));
+        assert_eq!(letters.lines().count(), count, "{filter}");
+    }
+}
+
+#[test]
 fn json_fields_of_a_queues_settings_are_unchanged() {
     let setting = json!({"queue": "states", "key": "share.delivery.count.limit", "value": "7", "default": false});
     Directory::released(CLOSED).expect_json(0, "queue settings states", &setting);
