@@ -11,10 +11,12 @@ use super::producer::Producer;
 use crate::broker::Broker;
 use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
-use crate::error::{Error, ErrorKind, Result};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::{Error, Result};
 use crate::record::{BatchBuilder, HEADER_LEN};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, SpaceRequest};
 use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
 
 /// Appends records to one partition from one thread, and waits for each record or batch. [`Broker::partition_writer`] creates
@@ -245,15 +247,12 @@ impl PartitionWriter {
         }
         let batch = self.builder.finish(limits.compression, limits.level).map_err(encoding_error)?;
         core.engine.topics.make_room();
-        if !partition.log()?.has_space_for(batch, 0) {
-            core.ensure_store_space(core.max_block_deadline(), batch.len() as u64)?;
+        let request = SpaceRequest::for_batch(partition, batch);
+        if !core.engine.topics.try_admit(request) {
+            core.admit_until(core.max_block_deadline(), request)?;
         }
         let needs_fsync = partition.requires_fsync(requested)?;
-        let mut appended = partition.append(batch, requested, needs_fsync);
-        if appended.as_ref().is_err_and(|error| *error.kind() == ErrorKind::StorageFull) {
-            core.engine.topics.reclaim_space(batch.len() as u64, None);
-            appended = partition.append(batch, requested, needs_fsync);
-        }
+        let appended = core.engine.topics.retry_on_full_disk(|| partition.append(batch, requested, needs_fsync));
         partition.wake_waiters();
         let appended = appended?;
         if needs_fsync || !partition.meets_durability(appended.end_offset, requested)? {

@@ -8,6 +8,7 @@ use crate::client_types::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
+use crate::topic::{SpaceRequest, WriteKind};
 use crate::types::{IntoTimestamp, Timestamp};
 
 impl Producer {
@@ -86,9 +87,9 @@ impl ProducerCore {
         let is_chosen_now = must_choose_partition_when_scheduling(record, &self.config);
         let choose = || choose_partition(record, &self.config, &queues.sticky, queues.partition_count());
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
-        let usage = self.engine.topics.disk_usage();
-        if !usage.has_space(size) {
-            self.ensure_store_space(self.max_block_deadline(), size)?;
+        let request = SpaceRequest::new(WriteKind::New, size);
+        if !self.engine.topics.try_admit(request) {
+            self.admit_until(self.max_block_deadline(), request)?;
         }
         self.engine.deferred_appends.finish(record.topic);
         self.engine.jobs.schedule(record, partition, at, None)

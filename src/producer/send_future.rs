@@ -9,7 +9,6 @@ use super::ack::Ack;
 use super::local::memory::{BufferReservation, MemoryWait};
 use super::local::producer_core::ProducerCore;
 use super::local::sending::{SendAttempt, SendFailure};
-use super::local::store_limit::free_store_space;
 use super::local::transaction_manager::TxnNumber;
 use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
@@ -142,12 +141,11 @@ impl LocalSend<'_> {
             };
             let resource = match failure {
                 SendFailure::Rejected(error) => return Poll::Ready(Err(error)),
-                SendFailure::NeedsStoreSpace(size) => {
+                SendFailure::NeedsStoreSpace(record) => {
                     self.core.write_batches_that_count_toward_store_limit();
                     let engine = Arc::clone(&self.core.engine);
-                    let free =
-                        move || free_store_space(&engine, Some(engine.clock.instant()), size, &|| engine.check_open());
-                    self.freeing_space = Some(self.core.engine.offload.run(free));
+                    let admit = move || record.admit_without_waiting(&engine);
+                    self.freeing_space = Some(self.core.engine.offload.run(admit));
                     continue;
                 }
                 SendFailure::NeedsMemory(bytes) => AwaitedResource::Memory(self.core.memory.enqueue(bytes), bytes),

@@ -13,7 +13,7 @@ use crate::share::{
     finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
-use crate::topic::{check_topic_name, none_if_unknown};
+use crate::topic::{SpaceRequest, WriteKind, check_topic_name, none_if_unknown};
 use crate::types::ConsumedRecord;
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
@@ -33,6 +33,9 @@ impl<'a> DeadLetterRedrive<'a> {
     /// Resends the records of the dead letters in `letters` and syncs them, regardless of the topic's durability mode.
     /// Returns for each dead letter whether it can be marked as redriven.
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
+        let payload_len = |dead: &DeadLetter| dead.letter.value.as_ref().map_or(0, Vec::len) as u64;
+        let request = SpaceRequest::new(WriteKind::Move, letters.iter().map(payload_len).sum());
+        self.engine.topics.admit_accepted_work(request);
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
         let finish = |resent: Result<Option<RedriveDecision>>| -> Result<bool> {
             match resent? {

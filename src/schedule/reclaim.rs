@@ -41,7 +41,7 @@ impl Schedule {
         let Ok(Some(topic)) = self.topic() else { return (freed, outcome) };
         let is_disk_full = self.topics.disk_space_reserve().is_disk_full(); // a rewrite may have lacked space
         let is_due = |last: Option<SpaceReclaimUrgency>| {
-            last.is_none_or(|last| urgency == SpaceReclaimUrgency::Full && (last != urgency || is_disk_full))
+            last.is_none_or(|last| last < urgency || SpaceReclaimUrgency::Routine < urgency && is_disk_full)
         };
         let mut slots = Vec::new();
         self.slots_to_reclaim.lock().retain(|number, last| is_due(*last).then(|| slots.push(*number)).is_none());
@@ -86,6 +86,7 @@ impl Schedule {
         let is_obsolete = |entry: &Record<'_>| {
             ScheduledEntry::decode(entry, number).is_some_and(|ScheduledEntry { topic, id, .. }| {
                 marks.sent_early.contains(&id)
+                    || progress.is_some_and(|it| entry.offset() < it.sent_or_moved_below_offset)
                     || is_sent(entry) && !marks.cancelled.contains(&id) // a cancelled job may still need its outcome
                     || self.is_dropped(topic, number, entry.offset())
                     || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))

@@ -24,7 +24,7 @@ use super::targets::KnownTargets;
 use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
 use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
-use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
+use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupDescription, GroupOffset};
 use crate::log::Records;
@@ -46,7 +46,6 @@ pub(crate) struct Schedule {
     pub(super) coordinator: Arc<GroupCoordinator>,
     pub(super) clock: Arc<dyn Clock>,
     timer: Arc<Timer>,
-    drops_oldest_data_when_full: bool,
     pub(super) position: Ranked<RwLock<WheelPosition>, { LockRank::WheelPosition as u8 }>,
     /// The deleted topics whose scheduled records must be dropped. The read lock is held from checking that a record's
     /// topic is not deleted until the record is appended.
@@ -169,7 +168,6 @@ impl Schedule {
         coordinator: &Arc<GroupCoordinator>,
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
-        config: &BrokerConfig,
     ) -> Arc<Self> {
         let now = clock.now();
         // Without committed progress, the timing wheel must scan all partitions of the schedule topic.
@@ -198,7 +196,6 @@ impl Schedule {
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
-            drops_oldest_data_when_full: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             position: Ranked::new(RwLock::new(WheelPosition {
                 current_wheel_hour: topic_exists.then(|| wheel.progress().hour),
                 last_clock_check: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
@@ -549,19 +546,6 @@ impl Schedule {
         let miss = Miss::new(slot.name(), None, *offset..offset + 1, MissCause::Corruption);
         slot.miss_reporter().report(Miss { error: Some(&error), ..miss });
         Ok(Records::empty(slot.name().clone(), offset + 1))
-    }
-
-    /// Checks that `len` more bytes fit within `store.max.bytes`. With the policy to drop the oldest data, it frees
-    /// space if necessary.
-    pub(crate) fn reserve_disk_space(&self, len: u64) -> Result<()> {
-        let usage = self.topics.disk_usage();
-        if usage.has_space(len) {
-            Ok(())
-        } else if self.drops_oldest_data_when_full {
-            self.topics.evict_oldest_segments(len)
-        } else {
-            Err(usage.reject_as_full())
-        }
     }
 
     /// Returns the schedule's topic, or `None` if nothing was ever scheduled. Fails if it or its progress is unavailable.

@@ -95,20 +95,31 @@ impl UnsentEntries {
     }
 
     /// Removes and returns up to `count` entries that are due at `now`. Entries that were already overdue when they
-    /// were added come first.
-    pub(super) fn take_due(&mut self, now: Timestamp, count: usize) -> DueEntries {
-        let late = self.added_after_due_time.iter().filter(|(_, time)| **time <= now).take(count);
-        let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
+    /// were added come first. It takes no further entry once `has_room_after` has returned false for the offset of one.
+    pub(super) fn take_due(
+        &mut self,
+        now: Timestamp,
+        count: usize,
+        has_room_after: &mut dyn FnMut(Offset) -> bool,
+    ) -> DueEntries {
+        let (mut keys, mut has_room) = (Vec::new(), true);
+        let mut late = self.added_after_due_time.iter().filter(|(_, time)| **time <= now).take(count);
+        while has_room && let Some((offset, time)) = late.next() {
+            keys.push((*time, *offset));
+            has_room = has_room_after(*offset);
+        }
         for (_, offset) in &keys {
             self.added_after_due_time.remove(offset);
         }
         let mut last = None;
-        while keys.len() < count
+        while has_room
+            && keys.len() < count
             && let Some(Reverse(key)) = self.by_due_time.peek().copied().filter(|Reverse((time, _))| *time <= now)
         {
             self.by_due_time.pop();
             keys.push(key);
             last = Some(key);
+            has_room = has_room_after(key.1);
         }
         DueEntries { keys, last_on_time_key: last }
     }
@@ -155,10 +166,10 @@ mod tests {
         for key in [(9, 6), (8, 5), (95, 7)] {
             waiting.add_already_due_entry(key);
         }
-        let taken = waiting.take_due(50, 4);
+        let taken = waiting.take_due(50, 4, &mut |_| true);
         assert_eq!((taken.keys, taken.last_on_time_key), (vec![(8, 5), (9, 6), (10, 1), (10, 3)], Some((10, 3))));
-        assert_eq!(waiting.take_due(50, 9).keys, [(20, 2), (30, 0)]);
-        assert!(waiting.take_due(50, 9).keys.is_empty());
+        assert_eq!(waiting.take_due(50, 9, &mut |_| true).keys, [(20, 2), (30, 0)]);
+        assert!(waiting.take_due(50, 9, &mut |_| true).keys.is_empty());
         assert_eq!(
             (waiting.next_due_time(), waiting.first_late_entry_offset()),
             (Some(90), Some(7)),
@@ -178,7 +189,7 @@ mod tests {
                 waiting.add(*key);
             }
             assert!(waiting.by_due_time.len() < 1000);
-            sent.extend(waiting.take_due(Timestamp::MAX, usize::MAX).keys);
+            sent.extend(waiting.take_due(Timestamp::MAX, usize::MAX, &mut |_| true).keys);
             last = *sent.last().unwrap();
             if !waiting.take_slot_reread_request() {
                 break;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
+use super::reading::read_record;
 use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction, SendContext};
 use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
@@ -24,7 +25,7 @@ use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
+use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, SpaceRequest, Topic, WriteKind};
 use crate::types::{Offset, Timestamp};
 
 /// The group whose committed offsets store the wheel's progress.
@@ -40,8 +41,8 @@ const MAX_FETCHES_BEFORE_YIELD: Cap<usize> = Cap::new(8, 1);
 /// because each record is later read individually, which reads its whole batch.
 const MAX_MOVED_ENTRIES_PER_BATCH: Cap<usize> = Cap::new(32, 2);
 
-/// The first delay after a full store has refused due records. It grows while none can be sent.
-const SPACE_RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+/// The most bytes of entries that are copied within the schedule topic between two commits, unless one batch is larger.
+const MOVED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct TimingWheel {
@@ -77,8 +78,6 @@ pub(super) struct TimingWheel {
     send_count: usize,
     /// Whether the progress cannot be committed until the next open. The sent records then show that open what was sent.
     has_progress_failed: bool,
-    /// The last delay for a full store and the number of records that were sent before it, until the wheel has caught up.
-    space_retry: Option<(Duration, u64)>,
     sent_at_last_report: Option<u64>,
 }
 
@@ -134,8 +133,7 @@ impl TimingWheel {
     /// scheduled or the broker is closed. The caller must not hold a lock.
     pub(super) fn process_due_entries(&mut self, schedule: &Schedule) -> Option<Duration> {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.advance(schedule, &topic)).transpose());
-        if !self.is_sending() && self.unsynced_move_targets.is_empty() {
-            schedule.overdue.lock().set_wheel_progress(self.progress);
+        if self.publish_progress(schedule) {
             self.report_sent_entries(schedule);
         }
         let obstacle = outcome.as_ref().err().cloned().or_else(|| self.full_index_error(schedule));
@@ -143,7 +141,6 @@ impl TimingWheel {
         let error = match outcome {
             Ok(next_delay) => {
                 obstacle.filter(|_| previous_error.is_none()).inspect(|error| tracing::error!("{error}"));
-                self.space_retry.take_if(|_| next_delay != Some(Duration::ZERO));
                 return next_delay;
             }
             Err(error) => error,
@@ -151,14 +148,22 @@ impl TimingWheel {
         if *error.kind() == ErrorKind::Closed {
             return None;
         }
-        if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. }) && !self.has_progress_failed {
+        if *error.kind() == ErrorKind::StorageFull && !self.has_progress_failed {
             schedule.observer().inspect(|observer| observer.release_sent_records()); // the wheel may be waiting for their space
         }
-        let is_store_full = matches!(error.kind(), ErrorKind::StoreFull { .. });
-        if previous_error.is_none() && !(is_store_full && self.space_retry.is_some()) {
+        if previous_error.is_none() {
             tracing::error!("cannot send scheduled records; retrying at least once a second: {error}");
         }
-        Some(if is_store_full { self.request_space(schedule) } else { CLOCK_CHECK_INTERVAL })
+        Some(CLOCK_CHECK_INTERVAL)
+    }
+
+    /// Lets other threads see the progress, unless some of the entries that it covers are not durable elsewhere yet. Returns whether it has.
+    fn publish_progress(&self, schedule: &Schedule) -> bool {
+        let is_durable = !self.is_sending() && self.unsynced_move_targets.is_empty();
+        if is_durable {
+            schedule.overdue.lock().set_wheel_progress(self.progress);
+        }
+        is_durable
     }
 
     /// Lets a full store free the sent entries. That reads the whole slot, so it waits until they are a noticeable part of it.
@@ -170,19 +175,18 @@ impl TimingWheel {
         }
     }
 
-    /// Asks the cleaner to free the space of finished jobs, and returns the delay until the next attempt. In a full store, a queue gets its
-    /// next batch only after the last one is freed, so a fixed delay would limit the rate of its workers.
-    fn request_space(&mut self, schedule: &Schedule) -> Duration {
-        let sent = schedule.counts.lock().sent;
-        let delay = match self.space_retry {
-            Some((delay, sent_before)) if sent_before == sent => (delay + delay / 2).min(CLOCK_CHECK_INTERVAL),
-            _ => SPACE_RETRY_DELAY_MIN,
-        };
-        if SPACE_RETRY_DELAY_MIN < delay && delay < CLOCK_CHECK_INTERVAL {
-            schedule.topics.flusher().cleaner_signal.request_space(); // it looks once a second anyway
+    /// Has the store admit the next copies of entries, and returns how many bytes they may have. A full store first frees the originals of
+    /// the earlier copies, and the finished jobs among them, which are kept until the commit.
+    fn admit_copies(&mut self, schedule: &Schedule) -> u64 {
+        let request = SpaceRequest::new(WriteKind::Move, 1);
+        if !schedule.topics.try_admit(request) {
+            let _ = self.commit(schedule); // the next commit that is due reports the error
+            if self.publish_progress(schedule) {
+                schedule.on_entries_sent(wheel_slot_of_hour(self.progress.hour));
+            }
+            schedule.topics.admit_accepted_work(request);
         }
-        self.space_retry = Some((delay, sent));
-        delay
+        schedule.topics.room_for_moves()
     }
 
     /// Returns an error while no further entry can be read, because the index is full of entries that cannot be sent yet.
@@ -217,7 +221,8 @@ impl TimingWheel {
                 self.commit(schedule)?;
                 self.records_sent_since_commit = 0; // also if the progress had no room to record them
             }
-            if let Some(taken) = self.start_sending_due_entries(schedule) {
+            let room = self.admit_copies(schedule);
+            if let Some(taken) = self.start_sending_due_entries(schedule, slot, room) {
                 schedule.position.write().taken_for_sending = taken;
             }
         }
@@ -439,11 +444,19 @@ impl TimingWheel {
         }
     }
 
-    /// Starts sending the scheduled records that are due to their target topics. Returns the progress after them, if
-    /// there are any.
-    fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Option<WheelProgress> {
+    /// Starts sending the due records of `slot` to their target topics, and takes no more once they have `room` bytes. Returns the
+    /// progress after them, if there are any.
+    fn start_sending_due_entries(&mut self, schedule: &Schedule, slot: &Partition, room: u64) -> Option<WheelProgress> {
         let now = schedule.position.read().last_clock_check;
-        let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT.get() - self.records_sent_since_commit);
+        let (mut bytes, may_lack_room) = (0, slot.size().is_ok_and(|size| room < size));
+        let mut has_room_after = |offset| {
+            // The sender reports an entry that cannot be read.
+            let size = may_lack_room.then(|| read_record(slot, offset, |entry| entry.size()).ok()?).flatten();
+            bytes += size.unwrap_or(0) as u64;
+            bytes < room
+        };
+        let count = RECORDS_PER_COMMIT.get() - self.records_sent_since_commit;
+        let taken = self.unsent.take_due(now, count, &mut has_room_after);
         if taken.keys.is_empty() {
             return None;
         }
@@ -517,7 +530,8 @@ impl TimingWheel {
             self.commit(schedule)?; // so that a crash repeats sends or moves, but not both
         }
         let now = schedule.position.read().last_clock_check;
-        let mut records = schedule.read(slot, from, &FetchOptions::new())?;
+        let room = usize::try_from(schedule.topics.room_for_moves()).unwrap_or(usize::MAX);
+        let mut records = schedule.read(slot, from, &FetchOptions::new().max_bytes(room.clamp(1, MOVED_BYTES_MAX)))?;
         let mut moved = 0;
         // Entries skip the hours that the wheel only passes through.
         let stop = self.progress.heading_for.filter(|stop| *stop < hour_of(now) + Hour::from(SCHEDULE_PARTITIONS));
@@ -618,7 +632,7 @@ impl SlotVisit {
                 return Ok(true);
             }
             wheel.records_sent_since_commit = 0;
-            wheel.start_sending_due_entries(schedule);
+            wheel.start_sending_due_entries(schedule, slot, u64::MAX); // only the end of the visit frees its entries
         }
         if wheel.continue_sending(schedule, slot, next)? {
             schedule.left_slots.lock().insert(slot.name().partition(), wheel.progress);

@@ -12,10 +12,9 @@
 //!   only batches, so the application's own overhead can be many times the limit.
 
 use crate::broker::Engine;
-use crate::config::StoreFullPolicy;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicU64, Ordering};
-use crate::topic::{Partition, TopicTotals};
+use crate::topic::{Overhead, Partition, Patience, SpaceRequest, TopicTotals, WriteKind};
 
 /// The assumed allocation unit of the file system.
 const BLOCK_BYTES: u64 = 4096;
@@ -122,9 +121,10 @@ impl StoreLimit {
 
     /// Returns whether the files for `growth` fit. Under `drop-oldest`, later appends evict records to make room for them.
     pub(super) fn allows_topic_growth(&self, engine: &Engine, growth: TopicTotals) -> bool {
-        let has_space = engine.topics.disk_usage().has_space(self.overhead(engine) + topic_bytes(growth));
+        let overhead = ClientOverhead { limit: self, engine };
+        let request = SpaceRequest::new(WriteKind::New, topic_bytes(growth)).with_overhead(&overhead);
         topic_bytes(engine.topics.totals().plus(growth)) <= self.max_topic_bytes()
-            && (has_space || drops_oldest(engine))
+            && (engine.topics.drops_oldest() || engine.topics.admit(request, Patience::None).is_ok())
     }
 
     /// Returns whether the snapshots of `count` producer states fit.
@@ -132,49 +132,51 @@ impl StoreLimit {
         count as u64 * PRODUCER_STATE_BYTES <= self.max_snapshot_bytes()
     }
 
-    /// Fails with `StoreFull` unless `batch` fits.
-    pub(super) fn check_space(&self, engine: &Engine, partition: &Partition, batch: &[u8]) -> Result<()> {
-        partition.check_space_for(batch, self.overhead(engine))
-    }
-
-    /// Like [`make_space`](Self::make_space), for the markers of `partitions`. If all are compacted, the transaction may have only
-    /// tombstones, and so may use their reserve.
-    pub(super) fn make_space_for_markers(
+    /// Has the store admit `batch`. Only a call that `may_block` makes room for it.
+    pub(super) fn admit_batch(
         &self,
         engine: &Engine,
-        partitions: &[Arc<Partition>],
-        len: u64,
+        partition: &Partition,
+        batch: &[u8],
+        may_block: bool,
     ) -> Result<()> {
-        let is_compacted = |it: &Arc<Partition>| it.log().is_ok_and(|log| log.config().get_cleanup_policy().compacts());
-        let fits_in_reserve = || engine.topics.disk_usage().admit_tombstones(len, self.overhead(engine));
-        if partitions.iter().all(is_compacted) && fits_in_reserve() { Ok(()) } else { self.make_space(engine, len) }
+        self.admit(engine, SpaceRequest::for_batch(partition, batch), batch.len() as u64, may_block)
     }
 
-    /// Frees space if necessary, which blocks, and fails with `StoreFull` unless `len` more bytes of batches then fit.
-    /// Evicts nothing and fails with `RecordTooLarge` if `len` bytes would not fit into an empty store either.
-    pub(super) fn make_space(&self, engine: &Engine, len: u64) -> Result<()> {
-        let needed = self.overhead(engine) + len;
-        if !engine.topics.disk_usage().has_space(needed) {
-            engine.topics.reclaim_space(needed, None);
-        }
-        if !drops_oldest(engine) {
-            let (usage, overhead) = (engine.topics.disk_usage(), self.overhead(engine));
-            return if usage.has_space(overhead + len) { Ok(()) } else { Err(usage.reject_as_full_with(overhead)) };
-        }
-        let usage = engine.topics.disk_usage();
-        let journal = usage.bytes_with_journal().saturating_sub(usage.bytes());
-        let permanent = self.counted_part(self.permanent_overhead(engine));
-        let capacity = self.limit_bytes.saturating_sub(permanent + journal);
-        if capacity < len {
+    /// Has the store admit the markers of `partitions`, which blocks. If all are compacted, the transaction may have only tombstones.
+    pub(super) fn admit_markers(&self, engine: &Engine, partitions: &[Arc<Partition>], len: u64) -> Result<()> {
+        let is_compacted = |it: &Arc<Partition>| it.log().is_ok_and(|log| log.config().get_cleanup_policy().compacts());
+        let kind = if partitions.iter().all(is_compacted) { WriteKind::Tombstone } else { WriteKind::New };
+        self.admit(engine, SpaceRequest::new(kind, len), len, true)
+    }
+
+    /// Under `drop-oldest`, it fails with `RecordTooLarge` if `len` bytes would not fit into an empty store either.
+    fn admit(&self, engine: &Engine, request: SpaceRequest<'_>, len: u64, may_block: bool) -> Result<()> {
+        let (topics, overhead) = (&engine.topics, ClientOverhead { limit: self, engine });
+        let patience = if may_block { Patience::Evict } else { Patience::None };
+        topics.admit(request.with_overhead(&overhead), patience).map_err(|refusal| {
+            let journal = topics.disk_usage().bytes_with_journal().saturating_sub(topics.disk_usage().bytes());
+            let capacity = self.limit_bytes.saturating_sub(overhead.permanent_bytes() + journal);
             let [size, limit] = [len, capacity].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-            return Err(Error::record_too_large(size, limit));
-        }
-        engine.topics.evict_oldest_segments_with(len, permanent, &|| self.overhead(engine))
+            if topics.drops_oldest() && limit < size { Error::record_too_large(size, limit) } else { refusal }
+        })
     }
 }
 
-fn drops_oldest(engine: &Engine) -> bool {
-    engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
+/// The overhead of a directory, as admission asks for it.
+struct ClientOverhead<'a> {
+    limit: &'a StoreLimit,
+    engine: &'a Engine,
+}
+
+impl Overhead for ClientOverhead<'_> {
+    fn bytes(&self) -> u64 {
+        self.limit.overhead(self.engine)
+    }
+
+    fn permanent_bytes(&self) -> u64 {
+        self.limit.counted_part(self.limit.permanent_overhead(self.engine))
+    }
 }
 
 fn topic_bytes(totals: TopicTotals) -> u64 {

@@ -11,7 +11,7 @@ use crate::config::ShareTopicOrder;
 use crate::error::{Error, Result};
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, LeafMutex, Ordering, Ranked};
-use crate::topic::{check_topic_name, none_if_unknown};
+use crate::topic::{SpaceRequest, check_topic_name, none_if_unknown};
 use crate::wait::{Offload, Waiter};
 
 /// A member of a share group, usable from any number of threads. Dropping it leaves the group.
@@ -167,6 +167,7 @@ impl ShareMember {
     /// Returns the first partition's error, but only if no other partition has records.
     pub(crate) fn acquire(&self, request: AcquireRequest) -> Result<Option<AcquiredRecords>> {
         self.apply_missing_settings()?;
+        self.group.context.topics.admit_accepted_work(SpaceRequest::PROGRESS);
         let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
         self.try_partitions_in_turn(&*self.subscription()?, acquire)
     }
@@ -222,6 +223,7 @@ impl ShareMember {
             let this = Arc::clone(self);
             let prepare = move || {
                 this.group.context.prune_state_if_disk_full();
+                this.group.context.topics.admit_accepted_work(SpaceRequest::PROGRESS);
                 let _ = this.apply_missing_settings().and_then(|()| this.subscription());
             };
             offload.run(prepare).await;
@@ -242,6 +244,7 @@ impl ShareMember {
         self.is_queue_handle_without_settings.load(Ordering::Acquire)
             || self.must_resolve_subscription() && self.has_new_partitions()
             || self.group.context.topics.disk_space_reserve().is_disk_full()
+            || !self.group.context.topics.try_admit(SpaceRequest::PROGRESS)
     }
 
     /// Returns whether the broker's topics have changed, so that the next use of the subscription may have to sync.
@@ -269,8 +272,10 @@ impl ShareMember {
     /// nor wakes a task. It therefore returns `None` if the subscription must be resolved again, and also after an
     /// error. Only for members that have acquired records before.
     pub(crate) fn try_stage_acquisition(&self, request: AcquireRequest) -> Option<StagedAcquisition> {
-        let subscription = Arc::clone(&self.subscription.lock());
-        if subscription.metadata_version_at_resolve != self.group.context.topics.topic_map_version() {
+        let (subscription, topics) = (Arc::clone(&self.subscription.lock()), &self.group.context.topics);
+        if subscription.metadata_version_at_resolve != topics.topic_map_version()
+            || !topics.try_admit(SpaceRequest::PROGRESS)
+        {
             return None;
         }
         self.try_partitions_in_turn(&subscription, |share| share.stage_acquisition(request)).ok()?

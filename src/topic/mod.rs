@@ -7,6 +7,7 @@
 //! topic with default settings and unlimited retention.
 
 mod administration;
+mod admission;
 mod availability;
 mod background;
 mod create_if_missing;
@@ -27,11 +28,12 @@ mod topic_map;
 mod topic_name;
 mod topics;
 
+#[cfg(feature = "server")]
+pub(crate) use admission::Overhead;
+pub(crate) use admission::{Patience, SpaceRequest, WriteKind};
 pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
-pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
-pub(crate) use background::eviction::COMPACTION_WAIT;
 pub(crate) use background::flusher::Flusher;
 pub(crate) use background::reclaimer::QueueSpace;
 pub(crate) use create_if_missing::describe_or_create;

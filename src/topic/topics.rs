@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::JournalReplay;
+use super::admission::Admission;
 use super::background::clock_jump::ClockJumpDetector;
 use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
@@ -15,6 +16,7 @@ use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::collections::{HashMap, HashSet, SharedSort, SortedSet};
+use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
@@ -30,6 +32,7 @@ pub const MAX_PARTITIONS: i32 = 10_000;
 pub(crate) struct Topics {
     pub(super) layout: DirectoryLayout,
     pub(super) compaction: CompactionManager,
+    pub(super) admission: Admission,
     pub(crate) restores: RestoreHistory,
     has_crashed: bool,
     clock_jump_detector: ClockJumpDetector,
@@ -117,7 +120,7 @@ impl Topics {
     /// [`finish_pending_deletions`](Topics::finish_pending_deletions).
     pub(crate) fn open(
         layout: DirectoryLayout,
-        compaction: CompactionManager,
+        config: &BrokerConfig,
         previous_exit: LastShutdown,
         replay: JournalReplay,
     ) -> Result<(Self, RecoveryReport)> {
@@ -135,7 +138,8 @@ impl Topics {
             has_crashed,
             clock_jump_detector,
             layout,
-            compaction,
+            compaction: CompactionManager::new(config),
+            admission: Admission::new(config),
             by_name: RwLock::new(topics),
             unreadable_topics,
             admin: WakeDeferringMutex::new(admin),
@@ -395,6 +399,9 @@ impl Topics {
         self.flusher().sync_thread.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
         let outcome = Partition::close_together(&partitions.map(Arc::as_ref).collect::<Vec<_>>());
         self.topic_change_waiters.wake_all();
+        if cfg!(any(test, feature = "_scheduler")) && outcome.is_ok() {
+            self.check_accounting();
+        }
         outcome
     }
 

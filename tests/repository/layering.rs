@@ -137,6 +137,30 @@ fn state_machine_of_jobs_has_no_locks_clock_or_files() {
     }
 }
 
+/// Each entry has a name that a decision about `store.max.bytes` needs, and the files that may use it.
+const ADMISSION: &[(&str, &[&str])] = &[
+    ("counted_bytes()", &["log/retention/usage.rs", "topic/admission.rs"]),
+    ("has_unused_bytes(", &["log/retention/usage.rs", "log/journal/shared.rs"]),
+    ("get_store_full_policy()", &["topic/admission.rs"]),
+    ("StoreFull { used, limit })", &["topic/admission.rs"]),
+    ("evict_oldest(", &["topic/admission.rs", "topic/background/eviction.rs"]),
+    ("wait_for_space(", &["topic/admission.rs", "log/retention/usage.rs"]),
+    ("drops_oldest()", &["topic/background/reclaimer.rs", "server/store_limit.rs"]),
+];
+
+#[test]
+fn only_admission_decides_on_space() {
+    let sources = sources();
+    for (name, allowed) in ADMISSION {
+        let uses = |text: &str| without_tests(text).lines().any(|it| !it.trim().starts_with("//") && it.contains(name));
+        let mut users = Vec::from_iter(sources.iter().filter(|(_, text)| uses(text)).map(|(path, _)| path.as_path()));
+        let mut allowed = Vec::from_iter(allowed.iter().map(Path::new));
+        users.sort();
+        allowed.sort();
+        assert_eq!(users, allowed, "{name}");
+    }
+}
+
 fn layering_violations(path: &Path, text: &str) -> Vec<String> {
     let Some(from) = module_of(path) else { return Vec::new() };
     let mut wrong = Vec::new();

@@ -15,8 +15,7 @@ use crate::log::{DeletedSegments, JournalContext, LastShutdown, Log, write_backu
 use crate::sync::Arc;
 use crate::sys::{Disk, IoContext, OpenFiles, SyncPoint, if_exists, read_up_to};
 use crate::topic::{
-    BackupReport, CompactionManager, DirectoryLayout, ExpectedTopic, FetchLimits, JournalReplay,
-    TRANSACTION_STATE_TOPIC, Topics,
+    BackupReport, DirectoryLayout, ExpectedTopic, FetchLimits, JournalReplay, TRANSACTION_STATE_TOPIC, Topics,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -77,8 +76,7 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
     let journal = JournalContext::disabled(disk, target, open_files);
     let limits = FetchLimits { may_span_segments: false, ..FetchLimits::new(&config) };
     let layout = DirectoryLayout::new(journal, OPEN_FILES_MAX, Arc::clone(clock), limits);
-    let (topics, recovery) =
-        Topics::open(layout, CompactionManager::new(&config), LastShutdown::Close, JournalReplay::default())?;
+    let (topics, recovery) = Topics::open(layout, &config, LastShutdown::Close, JournalReplay::default())?;
     let topics = Arc::new(topics);
     let ended = recovery.failed.into_iter().next().map_or(Ok(()), Err).and_then(|()| {
         TransactionCoordinator::open(&topics, clock, &Arc::default(), &config, true)?.end_all_in_backup()

@@ -30,7 +30,7 @@ use crate::record::Record;
 use crate::schedule::{check_record_fits_topic, for_each_record};
 use crate::share::job_header;
 use crate::sync::Arc;
-use crate::topic::{PendingWrite, Topic};
+use crate::topic::{PendingWrite, SpaceRequest, Topic, WriteKind};
 use crate::types::{Durability, Timestamp};
 
 /// A recurring job of a queue, from [`Queue::recurring_jobs`](crate::queue::Queue::recurring_jobs).
@@ -58,6 +58,9 @@ const MAX_ENTRIES_PER_QUEUE: usize = 10_000;
 
 /// How late an occurrence can be pushed without counting as missed.
 const ON_TIME_MS: Timestamp = 60_000;
+
+/// Occurrences are admitted before their entries are locked, when their sizes are still unknown.
+const OCCURRENCES: SpaceRequest<'static> = SpaceRequest::new(WriteKind::New, 0);
 
 /// The due time in the header of a triggered job.
 const TRIGGERED: Timestamp = -1;
@@ -100,7 +103,7 @@ impl Tracker {
         }
         self.topic_for(record.recurrence.priority)?;
         self.context.store.create()?;
-        let has_space = self.make_space(0);
+        let has_space = self.admit_jobs(OCCURRENCES);
 
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let _retained = self.context.shares.retain_finished_records();
@@ -176,7 +179,7 @@ impl Tracker {
 
     /// Pushes the job of an entry now, durably and without changing its next occurrence.
     pub(crate) fn trigger_recurring(&self, name: &str) -> Result<JobId> {
-        self.make_space(0)?;
+        self.admit_jobs(OCCURRENCES)?;
         let mut wakeups = Wakeups::default();
         let mut entries = self.recurring.lock();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
@@ -230,7 +233,7 @@ impl Tracker {
 
     /// Returns whether all entries have succeeded. They take each step together, so that they share its sync.
     fn push_all_due(&self) -> bool {
-        let has_space = self.make_space(0);
+        let has_space = self.admit_jobs(OCCURRENCES);
         let mut wakeups = Wakeups::default(); // dropped last
         let _retained = self.context.shares.retain_finished_records();
         let (mut entries, now) = (self.recurring.lock(), self.context.clock.now());

@@ -9,7 +9,7 @@ use crate::jobs::state::{QueueState, Replacement};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::Change;
 use crate::share::RecordProgress;
-use crate::topic::PendingWrite;
+use crate::topic::{PendingWrite, SpaceRequest};
 
 impl Tracker {
     /// Appends the cancellation of a job, unless it has ended. The caller must wait for the returned write, and then ask
@@ -19,6 +19,7 @@ impl Tracker {
     /// sync runs without the lock, so the decision is made twice: before it, to spare a job that has ended, and after it.
     pub(crate) fn begin_cancel(&self, id: JobId) -> Result<Option<PendingWrite>> {
         self.prepare_lookup(id)?;
+        self.context.topics.admit_accepted_work(SpaceRequest::PROGRESS);
         let mut locked = self.lock();
         if locked.replacements().next().is_some() {
             drop(locked);

@@ -7,7 +7,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::store::record::Change;
 use crate::record::Record;
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, SharePartition};
-use crate::topic::PendingWrite;
+use crate::topic::{Patience, PendingWrite, SpaceRequest, WriteKind};
 use crate::types::Offset;
 
 /// A result of this size costs little more than the other state of a finished job.
@@ -66,15 +66,12 @@ impl Tracker {
         let (topics, len) = (&self.context.topics, result.map_or(0, <[u8]>::len));
         // The disk must hold a result until a whole segment of jobs is freed. The store only must not grow.
         let needs_disk_space = (job_len / 8).max(job_len.min(SMALL_RESULT_BYTES_MAX)) < len;
-        let needs_store_space = job_len < len;
-        if needs_store_space || needs_disk_space && topics.disk_space_reserve().is_disk_full() {
-            let _ = self.make_space(len as u64); // the reserves may still have room
+        if needs_disk_space {
+            topics.make_room();
         }
-        if needs_store_space && !topics.disk_usage().has_space_for_result(len as u64) {
-            // Nothing was evicted if the result cannot fit below the limit, but it may fit within the reserve.
-            let below_limit = (len as u64).saturating_sub(topics.disk_usage().result_reserve_bytes());
-            let _ = self.context.schedule.reserve_disk_space(below_limit);
-        }
+        let kind = if job_len < len { WriteKind::Result } else { WriteKind::Progress };
+        let request = SpaceRequest::new(kind, len as u64);
+        let admitted = topics.admit(request, Patience::Evict);
         let mut locked = self.lock(); // so that no other result of the queue takes the same space
         let mut commit = |result| {
             let changes = locked.success_of(job, result);
@@ -82,10 +79,8 @@ impl Tracker {
         };
         let stored = if needs_disk_space && !topics.disk_space_reserve().can_spare(len as u64) {
             Err(Error::new(ErrorKind::StorageFull))
-        } else if needs_store_space && !topics.disk_usage().has_space_for_result(len as u64) {
-            Err(topics.disk_usage().reject_as_full())
         } else {
-            commit(result)
+            admitted.and_then(|()| topics.admit(request, Patience::None)).and_then(|()| commit(result))
         };
         let lacks_space = |error: &Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
         let refusal = match stored {

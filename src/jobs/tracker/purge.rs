@@ -12,6 +12,7 @@ use crate::jobs::state::{PUSH_TIMES_PER_BLOCK, QueueState, store_push_times};
 use crate::jobs::store::CHANGES_PER_BATCH;
 use crate::jobs::store::record::{OutcomeKind, StoredKey};
 use crate::jobs::view::{QueueView, aborted_records, scan_records};
+use crate::log::SpaceReclaimUrgency;
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, partition_key};
 use crate::topic::Partition;
@@ -44,7 +45,7 @@ impl Tracker {
             count += self.context.shares.skip_records(self.name(), &partition, end)?;
         }
         self.on_events();
-        self.context.shares.reclaim_for_writer();
+        self.context.shares.reclaim_for_writer(SpaceReclaimUrgency::Full);
         Ok(count)
     }
 

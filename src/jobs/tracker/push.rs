@@ -16,7 +16,7 @@ use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{NewEntry, ScheduleAck, check_record_fits_topic, encode_for_topic};
 use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, RecordProgress, parse_attempts};
 use crate::sync::{Arc, Ordering};
-use crate::topic::{Partition, PendingWrite, Topic};
+use crate::topic::{Partition, Patience, PendingWrite, SpaceRequest, Topic, WriteKind};
 use crate::types::{Durability, Timestamp};
 
 /// The maximum length of the key of a unique or replaceable job, in bytes.
@@ -107,11 +107,8 @@ impl Tracker {
             Some(due_at) => self.push_scheduled(self.context.schedule.prepare(&record, None, due_at, stamp)?, key),
             None => self.push_now(topic, &record, now, key, stamp),
         };
-        match self.make_space(size).and_then(|()| attempt()) {
-            Err(error) if *error.kind() == ErrorKind::StorageFull => {
-                self.context.topics.reclaim_space(size, None);
-                attempt()
-            }
+        let admitted = self.admit_jobs(SpaceRequest::new(WriteKind::New, size));
+        match admitted.and_then(|()| self.context.topics.retry_on_full_disk(attempt)) {
             // A duplicate needs no space.
             Err(error) if matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
                 let mut locked = self.lock();
@@ -203,18 +200,10 @@ impl Tracker {
         Ok((id, PendingWrite::new(Arc::clone(partition), appended.end_offset)))
     }
 
-    /// Returns whether the disk is full, or the store has no room for `size` more bytes.
-    pub(super) fn must_free_space(&self, size: impl FnOnce() -> u64) -> bool {
-        let (topics, usage) = (&self.context.topics, self.context.topics.disk_usage());
-        topics.disk_space_reserve().is_disk_full() || usage.limit_bytes().is_some() && !usage.has_space(size())
-    }
-
-    /// Frees space if the disk or the store is full, and checks that `size` more bytes fit. It can wake tasks.
-    pub(in crate::jobs) fn make_space(&self, size: u64) -> Result<()> {
-        if self.must_free_space(|| size) {
-            self.context.topics.reclaim_space(size, None);
-        }
-        self.context.schedule.reserve_disk_space(size)
+    /// Frees space if the disk is full, and has the store admit new jobs. It can wake tasks.
+    pub(in crate::jobs) fn admit_jobs(&self, request: SpaceRequest<'_>) -> Result<()> {
+        self.context.topics.make_room();
+        self.context.topics.admit(request, Patience::Evict)
     }
 
     /// Returns the topic of a priority level. It is created, or updated, with the settings of the queue's own topic.

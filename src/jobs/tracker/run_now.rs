@@ -15,7 +15,7 @@ use crate::jobs::view::QueueView;
 use crate::schedule::{ScheduledId, StoredEntry};
 use crate::share::{JobLocation, Priority, RetainedRecords};
 use crate::sync::Arc;
-use crate::topic::{Partition, PendingWrite};
+use crate::topic::{Partition, PendingWrite, SpaceRequest, WriteKind};
 use crate::types::Offset;
 
 /// Scheduled jobs share their syncs until they reach one of these limits.
@@ -153,7 +153,7 @@ impl Tracker {
             return Ok(());
         }
         let topics = jobs.iter().map(|job| self.topic_for(job.priority)).collect::<Result<Vec<_>>>()?;
-        self.make_space(jobs.iter().map(|job| job.size as u64).sum())?;
+        self.admit_jobs(SpaceRequest::new(WriteKind::New, jobs.iter().map(|job| job.size as u64).sum()))?;
         // An entry that a power cut could still take would leave its id to another job.
         let ids = Vec::from_iter(jobs.iter().map(|job| self.id_of_entry(job.scheduled)));
         self.lock().unlock_and_sync_records_of(&ids)?;

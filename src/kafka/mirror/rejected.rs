@@ -8,6 +8,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::{origin_headers, to_consumed_record};
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::topic::{SpaceRequest, WriteKind};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The group name under which the mirror's dead letters are listed.
@@ -109,8 +110,7 @@ impl RejectionTracker {
 /// Durably appends a record to the dead-letter topic, in the format of share groups, so that `dead_letters` and
 /// `redrive` work on it. After a crash, the same record may be dead-lettered twice.
 ///
-/// This ignores `store.max.bytes`, because a full directory gets no space back until the mirror has moved past this
-/// record.
+/// The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
 pub(super) fn write_dead_letter(
     engine: &Engine,
     partition: &TopicPartition,
@@ -137,6 +137,7 @@ pub(super) fn write_dead_letter(
     if limit < size {
         return Err(Error::record_too_large(size, limit).in_partition(letters.name()));
     }
+    engine.topics.admit_accepted_work(SpaceRequest::new(WriteKind::Move, size as u64));
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();
     letters.sync_to(appended?.end_offset)

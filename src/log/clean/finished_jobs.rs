@@ -28,6 +28,9 @@ const MERGEABLE_SEGMENT_BYTES_MAX: Cap<u64> = Cap::new(64 << 10, 256);
 /// on a full disk, the merged segment can be written using the default disk space reserve.
 const MERGED_SEGMENT_TARGET_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
 
+/// A rewrite that frees less is not worth its syncs, however urgent it is.
+const CRITICAL_FREED_BYTES_MIN: Cap<u64> = Cap::new(1024, 64);
+
 /// The offsets of a queue's log whose records at least one share group has not finished processing, according to its
 /// durable state.
 #[derive(Clone, Debug)]
@@ -81,12 +84,14 @@ impl UnfinishedJobOffsets {
 }
 
 /// The reason for reclaiming disk space, which determines how much a segment rewrite must free to be worth its I/O.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceReclaimUrgency {
     /// The periodic retention check.
     Routine,
     /// The disk is full, or the data directory has reached its size limit.
     Full,
+    /// Work that the store has accepted needs the space to continue. What stays counts toward the bound on the store's size.
+    Critical,
 }
 
 impl SpaceReclaimUrgency {
@@ -96,6 +101,7 @@ impl SpaceReclaimUrgency {
         let min_freed = match self {
             SpaceReclaimUrgency::Routine => (estimate.retained_bytes / 2).max(64 << 10),
             SpaceReclaimUrgency::Full => (estimate.retained_bytes / 4).max(4 << 10),
+            SpaceReclaimUrgency::Critical => (estimate.retained_bytes / 32).max(CRITICAL_FREED_BYTES_MIN.get()),
         };
         min_freed <= estimate.freed_bytes
     }

@@ -203,7 +203,8 @@ impl<O: LogOwner> SharedJournal<O> {
         }
         let Some(mut lifecycle) = self.lifecycle.try_lock() else { return };
         let len = FIRST_FILE_BYTES.get().min(self.file_bytes_max());
-        if lifecycle.is_closed || self.writer.load().is_some() || !self.context.disk_usage.has_space(len as u64) {
+        if lifecycle.is_closed || self.writer.load().is_some() || !self.context.disk_usage.has_unused_bytes(len as u64)
+        {
             return;
         }
         lifecycle.may_exist = true;
@@ -240,7 +241,7 @@ impl<O: LogOwner> SharedJournal<O> {
             .min(GROWTH_STEP_BYTES * (1 + usage.total_bytes / (4 * GROWTH_STEP_BYTES)))
             .min(self.file_bytes_max());
         let is_needed = usage.free_bytes <= (usage.unretired_bytes / 2).max(usage.total_bytes.min(len) / 2);
-        let fits = usage.total_bytes + len <= self.limit_bytes && self.context.disk_usage.has_space(len as u64);
+        let fits = usage.total_bytes + len <= self.limit_bytes && self.context.disk_usage.has_unused_bytes(len as u64);
         (is_needed && fits).then_some(len)
     }
 

@@ -8,18 +8,9 @@ use crate::record::{Batch, Decompressor};
 use crate::types::Offset;
 
 impl Log {
-    /// Returns whether an encoded batch fits within `store.max.bytes`, if `overhead` bytes of other files count too.
-    /// Tombstones take their space from a reserve, so call this once for each batch.
-    pub(crate) fn has_space_for(&self, batch: &[u8], overhead: u64) -> bool {
-        let usage = &self.context.disk_usage;
-        let len = batch.len() as u64;
-        usage.has_space(overhead.saturating_add(len))
-            || self.only_deletes(batch) && usage.admit_tombstones(len, overhead)
-    }
-
     /// Returns whether all records of an encoded batch are tombstones that free space in this log. In an internal topic that is not
     /// compacted, they cancel scheduled records.
-    pub(in crate::log) fn only_deletes(&self, batch: &[u8]) -> bool {
+    pub(crate) fn only_deletes(&self, batch: &[u8]) -> bool {
         let has_tombstones =
             self.config().get_cleanup_policy().compacts() || self.partition().topic().starts_with("__");
         let Some(batch) = Batch::parse_first(batch).ok().flatten().filter(|_| has_tombstones) else { return false };

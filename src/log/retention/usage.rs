@@ -1,19 +1,11 @@
-//! The total size of the logs in a data directory, and its limit.
+//! The total size of the logs in a data directory. `topic/admission.rs` compares it with the limit.
 
 use std::time::{Duration, Instant};
 
 use crate::collections::SortedSet;
-use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
-use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Timestamp, TopicPartition, duration_from_millis};
-
-const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
-
-/// Returns how many bytes tombstones may add to a store that has reached `limit`.
-fn tombstone_reserve_bytes(limit: u64) -> u64 {
-    (limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN)
-}
 
 /// The total size of all logs in a data directory, shared by those logs.
 ///
@@ -33,7 +25,8 @@ pub(crate) struct DiskUsage {
     /// The size of the batches that producers hold back to write them together. They count as stored, and count twice
     /// between their append and their completion. That is as harmless as a stale value of `bytes`.
     deferred_bytes: AtomicU64,
-    tombstone_reserve: Mutex<TombstoneReserve>,
+    /// The fewest counted bytes that a deletion has left since admission last asked. A stale value delays the reuse of a reserve.
+    lowest_counted_bytes: AtomicU64,
     /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
     /// stale value, the server admits or rejects a producer wrongly at its limit.
     producer_states: AtomicUsize,
@@ -54,10 +47,6 @@ pub(crate) struct DiskUsage {
     space_freed: Condvar,
     /// Held by the thread that evicts records to free space.
     eviction_lock: Mutex<()>,
-    /// Whether a record has been rejected because the data directory reached its size limit. The background thread that
-    /// reclaims disk space reads and clears this flag. If it reads a stale value, it reclaims space at its next check
-    /// instead.
-    has_rejected_append: AtomicBool,
     deleted_segments_in_use: Mutex<Vec<DeletedSegmentInUse>>,
     /// The partitions whose deletions have not been compared with their readers yet.
     unchecked_partitions: Mutex<SortedSet<TopicPartition>>,
@@ -65,14 +54,6 @@ pub(crate) struct DiskUsage {
     /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
     /// compaction. A stale value only delays expiry.
     retention_clock_time: Mutex<Option<Timestamp>>,
-}
-
-/// The part of their reserve that tombstones have used since the store was last below its limit.
-#[derive(Debug, Default)]
-struct TombstoneReserve {
-    used_bytes: u64,
-    /// The size that they have brought the store to. Space that is freed below it can be used again.
-    store_bytes_max: u64,
 }
 
 /// Counts a batch toward the limit until it is dropped.
@@ -138,13 +119,19 @@ impl DiskUsage {
         self.limit_bytes
     }
 
-    /// Returns whether `size` more bytes fit within the limit.
-    pub(crate) fn has_space(&self, size: u64) -> bool {
-        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= limit)
+    /// Returns whether the journal may grow by `bytes`. It is optional, so it takes only space that is unused.
+    pub(in crate::log) fn has_unused_bytes(&self, bytes: u64) -> bool {
+        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(bytes) <= limit)
+    }
+
+    /// Returns the fewest counted bytes after any deletion since the last call, or `u64::MAX` if there was none.
+    pub(crate) fn take_lowest_counted_bytes(&self) -> u64 {
+        self.lowest_counted_bytes.swap(u64::MAX, Ordering::Relaxed)
     }
 
     /// Returns all bytes that count toward the limit.
-    fn counted_bytes(&self) -> u64 {
+    #[inline]
+    pub(crate) fn counted_bytes(&self) -> u64 {
         self.bytes_with_journal().saturating_add(self.deferred_bytes())
     }
 
@@ -160,31 +147,6 @@ impl DiskUsage {
         self.deferred_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether `size` bytes of tombstones fit beside `other_bytes` that are not counted yet, and takes them from their reserve
-    /// if the store is full. Open batches, commits and a lowered limit can leave the store far above its limit. They do not use up
-    /// the reserve, because a compacted topic has no other way out.
-    pub(crate) fn admit_tombstones(&self, size: u64, other_bytes: u64) -> bool {
-        let total = self.counted_bytes().saturating_add(other_bytes).saturating_add(size);
-        let Some(limit) = self.limit_bytes.filter(|limit| *limit < total) else { return true };
-        let mut reserve = self.tombstone_reserve.lock();
-        if reserve.used_bytes.saturating_add(size) <= tombstone_reserve_bytes(limit) {
-            reserve.used_bytes += size;
-            reserve.store_bytes_max = reserve.store_bytes_max.max(total);
-        }
-        total <= reserve.store_bytes_max.max(limit.saturating_add(tombstone_reserve_bytes(limit)))
-    }
-
-    /// Returns whether a job's result of `size` bytes fits.
-    pub(crate) fn has_space_for_result(&self, size: u64) -> bool {
-        let with_reserve = |limit: u64| limit.saturating_add(self.result_reserve_bytes());
-        self.limit_bytes.is_none_or(|limit| self.counted_bytes().saturating_add(size) <= with_reserve(limit))
-    }
-
-    /// Returns by how many bytes results may exceed the limit, which is half as much as tombstones may.
-    pub(crate) fn result_reserve_bytes(&self) -> u64 {
-        self.limit_bytes.map_or(0, |limit| tombstone_reserve_bytes(limit) - limit / 32)
-    }
-
     pub(crate) fn bytes_with_journal(&self) -> u64 {
         self.bytes().saturating_add(self.journal_bytes.load(Ordering::Relaxed))
     }
@@ -196,34 +158,10 @@ impl DiskUsage {
         }
     }
 
-    /// Returns the total size in bytes to which the logs must shrink, by deleting old segments, before a record of
-    /// `size` bytes is accepted. It leaves at least 5 % of the size limit free, so that the next record does not need
-    /// another deletion.
-    pub(crate) fn eviction_target_bytes(&self, size: u64) -> u64 {
-        let for_logs = self.limit_bytes.map(|limit| limit.saturating_sub(self.journal_bytes.load(Ordering::Relaxed)));
-        let needed = size.saturating_add(self.deferred_bytes());
-        for_logs.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(needed)))
-    }
-
-    /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
-    /// [wake-up](DiskUsage::wake_all). Returns whether the bytes fit.
-    pub(crate) fn wait_for_space(&self, size: u64, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> bool {
+    /// Blocks until `is_over` returns true or `deadline` passes. It asks again after each [wake-up](DiskUsage::wake_all).
+    pub(crate) fn wait_for_space(&self, deadline: Instant, is_over: &dyn Fn() -> bool) {
         let mut waiting = self.space_wait_lock.lock();
-        loop {
-            if self.has_space(size) {
-                return true;
-            }
-            if is_cancelled() {
-                return false;
-            }
-            match deadline {
-                None => self.space_freed.wait(&mut waiting),
-                Some(deadline) if self.space_freed.wait_until(&mut waiting, deadline).timed_out() => {
-                    return self.has_space(size);
-                }
-                Some(_) => {}
-            }
-        }
+        while !is_over() && !self.space_freed.wait_until(&mut waiting, deadline).timed_out() {}
     }
 
     /// Wakes all threads that wait for space, so that they check again.
@@ -235,28 +173,6 @@ impl DiskUsage {
     /// Takes the eviction lock, waiting for any thread that is evicting records.
     pub(crate) fn lock_eviction(&self) -> impl Sized + '_ {
         self.eviction_lock.lock()
-    }
-
-    /// Builds the error for a record that does not fit within the data directory's size limit. Also sets
-    /// `has_rejected_append`, so that the background thread reclaims space.
-    #[cold]
-    pub(crate) fn reject_as_full(&self) -> Error {
-        self.reject_as_full_with(0)
-    }
-
-    /// Like [`reject_as_full`](DiskUsage::reject_as_full), for a caller that also counts `overhead` bytes of other files.
-    #[cold]
-    pub(crate) fn reject_as_full_with(&self, overhead: u64) -> Error {
-        self.has_rejected_append.store(true, Ordering::Relaxed);
-        Error::new(ErrorKind::StoreFull {
-            used: self.counted_bytes().saturating_add(overhead),
-            limit: self.limit_bytes.unwrap_or(u64::MAX),
-        })
-    }
-
-    /// Returns whether [`reject_as_full`](DiskUsage::reject_as_full) has been called since the last call of this method.
-    pub(crate) fn take_rejected_append_flag(&self) -> bool {
-        self.has_rejected_append.swap(false, Ordering::Relaxed)
     }
 
     /// Adds `bytes` to the total.
@@ -329,11 +245,10 @@ impl DiskUsage {
 
     /// Subtracts `bytes` from the total, and wakes the threads that wait for space.
     pub(in crate::log) fn remove(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(bytes <= before, "a log has freed bytes that it had not counted");
         if self.limit_bytes.is_some() {
-            if self.has_space(0) {
-                *self.tombstone_reserve.lock() = TombstoneReserve::default();
-            }
+            self.lowest_counted_bytes.fetch_min(self.counted_bytes(), Ordering::Relaxed);
             self.wake_all();
         }
     }
@@ -384,34 +299,14 @@ mod tests {
     use crate::sync::Arc;
 
     #[test]
-    fn disk_usage_without_limit_always_reports_free_space() {
-        let usage = DiskUsage::new(None);
-        usage.add(u64::MAX);
-        assert!(usage.has_space(u64::MAX) && usage.wait_for_space(1, None, || false));
-    }
-
-    #[test]
-    fn has_space_is_false_above_size_limit() {
+    fn lowest_size_after_a_deletion_is_reported_once() {
         let usage = DiskUsage::new(Some(100));
-        usage.add(90);
-        assert!(usage.has_space(10) && !usage.has_space(11) && !usage.has_space(u64::MAX));
-        assert_eq!(
-            (usage.eviction_target_bytes(1), usage.eviction_target_bytes(30), usage.eviction_target_bytes(101)),
-            (95, 70, 0)
-        );
-        usage.remove(1);
-        assert!(usage.has_space(11));
-        assert_eq!(usage.reject_as_full().kind(), &ErrorKind::StoreFull { used: 89, limit: 100 });
-    }
-
-    #[test]
-    fn wait_for_space_gives_up_when_cancelled_or_timed_out() {
-        let usage = DiskUsage::new(Some(100));
-        usage.add(100);
-        assert!(!usage.wait_for_space(1, None, || true));
-        #[expect(clippy::disallowed_methods, reason = "the test needs a deadline that has already passed")]
-        let now = Instant::now();
-        assert!(!usage.wait_for_space(1, Some(now), || false));
+        usage.take_lowest_counted_bytes();
+        usage.add(150);
+        usage.remove(60);
+        usage.add(60);
+        usage.remove(10);
+        assert_eq!([(); 2].map(|()| usage.take_lowest_counted_bytes()), [90, u64::MAX]);
     }
 
     /// Each round completes only if its wake-up arrives.
@@ -419,10 +314,12 @@ mod tests {
     fn freeing_space_always_wakes_waiter() {
         let usage = DiskUsage::new(Some(1));
         usage.add(1);
+        #[expect(clippy::disallowed_methods, reason = "the test needs a deadline that never passes")]
+        let never = Instant::now() + Duration::from_secs(86_400);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for _ in 0..10_000 {
-                    assert!(usage.wait_for_space(1, None, || false));
+                    usage.wait_for_space(never, &|| usage.bytes() == 0);
                     usage.add(1);
                 }
             });

@@ -9,7 +9,9 @@ use crate::ipc::{PendingAppend, calls, wire_struct};
 use crate::record::{BatchHeader, BatchStamp, ProducerIdAndEpoch};
 use crate::schedule::{ScheduleAck, ScheduledId};
 use crate::sync::Arc;
-use crate::topic::{AppendedBatch, Partition, PendingWrite, TopicDescription, is_internal};
+use crate::topic::{
+    AppendedBatch, Partition, Patience, PendingWrite, SpaceRequest, TopicDescription, WriteKind, is_internal,
+};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiter;
 
@@ -135,13 +137,11 @@ impl Produce {
         let ((durability, is_synced_here), id) = (self.required_durability(), self.transactional_id.as_deref());
         // The retry follows the validation, because a failed append has already changed the batch's header.
         partition.validate_and_append(&mut self.batch, id.is_some(), None, |batch| {
-            if !partition.log()?.has_space_for(batch, 0) {
-                make_space(engine, batch.len())?;
-            }
+            engine.topics.admit(SpaceRequest::for_batch(partition, batch), Patience::Evict)?;
             if let Some(id) = id {
                 engine.transactions.add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))?;
             }
-            retry_on_full_disk(engine, || {
+            engine.topics.retry_on_full_disk(|| {
                 let mut append = || partition.append(batch, durability, is_synced_here);
                 match id {
                     Some(id) => engine.transactions.append_in_transaction(id, producer, partition.name(), append),
@@ -159,31 +159,12 @@ impl ScheduleRecord {
             Some((id, write)) => ScheduleAck::new(id, write),
             None => {
                 check_is_not_internal(record.topic)?;
-                make_space(engine, record.payload_len())?;
-                retry_on_full_disk(engine, || engine.jobs.schedule(&record, record.partition, self.at, Some(stamp)))?
+                engine.topics.admit(SpaceRequest::new(WriteKind::New, record.payload_len() as u64), Patience::Evict)?;
+                let schedule = || engine.jobs.schedule(&record, record.partition, self.at, Some(stamp));
+                engine.topics.retry_on_full_disk(schedule)?
             }
         };
         Ok(PendingAppend::new(ack.pending_write().cloned(), || ack.wait()))
-    }
-}
-
-/// Frees `size` bytes of a full store, as far as that needs no waiting.
-fn make_space(engine: &Engine, size: usize) -> Result<()> {
-    if engine.topics.disk_usage().has_space(size as u64) {
-        return Ok(());
-    }
-    engine.topics.reclaim_space(size as u64, None);
-    engine.schedule.reserve_disk_space(size as u64)
-}
-
-/// Runs `append`. If the disk is full, it frees space and runs it once more.
-fn retry_on_full_disk<T>(engine: &Engine, mut append: impl FnMut() -> Result<T>) -> Result<T> {
-    match append() {
-        Err(error) if *error.kind() == ErrorKind::StorageFull => {
-            engine.topics.reclaim_space(0, None);
-            append()
-        }
-        appended => appended,
     }
 }
 

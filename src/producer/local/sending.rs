@@ -7,6 +7,7 @@ use super::accumulator::{DirectAppend, PartitionQueue, PushResult};
 use super::batch::SentBatch;
 use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
+use super::store_limit::UnadmittedRecord;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::TxnNumber;
 use crate::client_types::ProducerRecord;
@@ -15,6 +16,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
 use crate::producer::partitioner::{PartitionChoice, choose_by_key_or_sticky, choose_partition};
 use crate::sync::Arc;
+use crate::topic::WriteKind;
 use crate::topic::unknown_partition_error;
 use crate::types::Timestamp;
 use crate::wait::Waiter;
@@ -26,8 +28,8 @@ pub(in crate::producer) enum SendFailure {
     NeedsMemory(usize),
     /// The record must wait for the topic or partition that this error names as missing.
     NeedsTopic(Error),
-    /// The record must wait for this many free bytes below `store.max.bytes`.
-    NeedsStoreSpace(u64),
+    /// The record must wait for space below `store.max.bytes`.
+    NeedsStoreSpace(UnadmittedRecord),
 }
 
 /// The state of one record while it is being sent, which is kept across waits for resources.
@@ -270,34 +272,27 @@ impl ProducerCore {
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, txn) = self.check_record(record)?;
         let mut attempt = SendAttempt::new(record, timestamp, txn);
-        let mut placed = self.enqueue(&mut attempt);
-        while let Err(failure) = &placed
-            && let SendFailure::NeedsStoreSpace(size) = **failure
-        {
-            match self.ensure_store_space(Some(self.engine.clock.instant()), size) {
-                Ok(()) => placed = self.enqueue(&mut attempt),
-                Err(error) => return self.finish_send(txn, Err(error)),
-            }
-        }
-        if placed.as_ref().is_err_and(|failure| matches!(**failure, SendFailure::NeedsMemory(_))) {
-            self.write_deferred_batches();
-            placed = self.enqueue(&mut attempt);
-        }
-        let failure = match placed {
-            Ok(batch) => return Ok(attempt.ack(batch)),
-            Err(failure) => failure,
-        };
-        self.finish_send(
-            txn,
-            Err(match *failure {
-                SendFailure::Rejected(error) | SendFailure::NeedsTopic(error) => error,
-                SendFailure::NeedsStoreSpace(_) => self.engine.topics.disk_usage().reject_as_full(),
-                SendFailure::NeedsMemory(bytes) => {
+        let mut has_written_batches = false;
+        let error = loop {
+            match self.enqueue(&mut attempt).map_err(|failure| *failure) {
+                Ok(batch) => return Ok(attempt.ack(batch)),
+                Err(SendFailure::Rejected(error) | SendFailure::NeedsTopic(error)) => break error,
+                Err(SendFailure::NeedsStoreSpace(record)) => {
+                    if let Err(error) = self.admit_until(Some(self.engine.clock.instant()), record.request()) {
+                        break error;
+                    }
+                }
+                Err(SendFailure::NeedsMemory(bytes)) if has_written_batches => {
                     self.schedule_flush();
                     return Err(self.memory.buffer_exhausted_error(bytes));
                 }
-            }),
-        )
+                Err(SendFailure::NeedsMemory(_)) => {
+                    self.write_deferred_batches();
+                    has_written_batches = true;
+                }
+            }
+        };
+        self.finish_send(txn, Err(error))
     }
 
     /// Performs the checks whose errors `send` returns directly. Returns the record's timestamp and transaction.
@@ -397,14 +392,12 @@ impl ProducerCore {
         if !attempt.is_async {
             self.engine.topics.make_room();
         }
-        let usage = self.engine.topics.disk_usage();
-        if usage.limit_bytes().is_some() {
-            let backlog = queue.uncounted_bytes();
-            let bytes = size as u64 + backlog;
+        if self.engine.topics.disk_usage().limit_bytes().is_some() {
             let is_tombstone = record.value.is_none() && queues.limits.needs_key();
-            let fits = if is_tombstone { usage.admit_tombstones(size as u64, backlog) } else { usage.has_space(bytes) };
-            if !fits {
-                return Err(Box::new(SendFailure::NeedsStoreSpace(bytes)));
+            let kind = if is_tombstone { WriteKind::Tombstone } else { WriteKind::New };
+            let record = UnadmittedRecord { kind, bytes: size as u64, backlog_bytes: queue.uncounted_bytes() };
+            if !self.engine.topics.try_admit(record.request()) {
+                return Err(Box::new(SendFailure::NeedsStoreSpace(record)));
             }
         }
         if self.config.get_partitioner().is_some() {
@@ -484,7 +477,7 @@ impl ProducerCore {
         match failure {
             SendFailure::Rejected(error) => Err(error),
             SendFailure::NeedsMemory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
-            SendFailure::NeedsStoreSpace(size) => self.ensure_store_space(deadline, size).map(|()| None),
+            SendFailure::NeedsStoreSpace(record) => self.admit_until(deadline, record.request()).map(|()| None),
             SendFailure::NeedsTopic(error) => {
                 let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };

@@ -14,7 +14,7 @@ use crate::share::{
     Priority, ShareAck, SharePartition,
 };
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::topic::PendingWrite;
+use crate::topic::{PendingWrite, SpaceRequest, WriteKind};
 use crate::wait::CompletionFuture;
 
 #[derive(Debug)]
@@ -105,15 +105,11 @@ impl LocalDelivery {
     pub(in crate::queue) async fn submit_async(mut self, end: End) -> ShareAck {
         let engine = Arc::clone(&self.pool.engine);
         let success = self.success_to_record(&end);
+        let result_len = self.reports.get_mut().result.as_ref().map_or(0, Vec::len) as u64;
         // On a full disk, a write of the group's state can prune that state. Creating the store syncs too.
         if !engine.linger_timer.has_thread()
-            || engine.topics.disk_space_reserve().is_disk_full()
-            || self
-                .reports
-                .get_mut()
-                .result
-                .as_ref()
-                .is_some_and(|it| !engine.topics.disk_usage().has_space(it.len() as u64))
+            || engine.topics.needs_room()
+            || success.as_ref().is_some_and(|_| !engine.topics.try_admit(SpaceRequest::new(WriteKind::New, result_len)))
             || success.as_ref().is_some_and(|(tracker, _)| tracker.lacks_store())
         {
             return engine.offload.run(move || self.end(end)).await;

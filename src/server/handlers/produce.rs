@@ -180,32 +180,22 @@ async fn append_partition_batch(
     let producer_id = header.and_then(BatchHeader::producer_id);
     let _permit = producer_id.map(|id| client.admit_producer(id, [&**partition])).transpose()?;
     let engine = client.engine();
-    let mut stored_len = batch.len() as u64;
     let work_queues = &client.server_context.work_queues;
     if engine.topics.needs_room() {
         let make_room = || engine.topics.make_room();
         work_queues.run_on_current_thread(WorkQueue::Decompression, make_room).await;
     }
     let mut appended = match (codec, topic.config().get_compression_type()) {
-        (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch, &mut stored_len),
+        (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch, false),
         _ => {
-            work_queues
-                .run_on_current_thread(WorkQueue::Decompression, || {
-                    append(client, request, partition, batch, &mut stored_len)
-                })
-                .await
+            let append = || append(client, request, partition, batch, false);
+            work_queues.run_on_current_thread(WorkQueue::Decompression, append).await
         }
     };
     // If the append failed because `store.max.bytes` is reached, free space and append again. If that is not enough, the client gets a
     // retriable error, and retries until there is space.
-    if let Some(store) = &client.server_context.store_limit
-        && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
-    {
-        let free_and_append = || {
-            store
-                .make_space(engine, stored_len)
-                .and_then(|()| append(client, request, partition, batch, &mut stored_len))
-        };
+    if appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. })) {
+        let free_and_append = || append(client, request, partition, batch, true);
         appended = work_queues.run_on_current_thread(WorkQueue::Decompression, free_and_append).await;
     }
     let failure = |error: Error| {
@@ -228,22 +218,22 @@ fn writable_topic(client: &Client, request: &ProduceRequest, name: &str) -> Topi
     find_topic(client, Operation::Write, name)
 }
 
-/// Validates and appends `batch`. Sets `stored_len` to the bytes that it needs, which differ if the topic has another compression.
+/// Validates and appends `batch`. A full store makes room for it only if the call `may_block`.
 fn append(
     client: &Client,
     request: &ProduceRequest,
     partition: &Arc<Partition>,
     batch: &mut [u8],
-    stored_len: &mut u64,
+    may_block: bool,
 ) -> Result<AppendedBatch, Error> {
     // The topic's own limit is unsuitable here: clients can raise it, and by default it rejects batches that Kafka accepts.
     let max_decompressed_bytes = Some(client.server_context.config.get_queued_max_request_bytes());
     let id = request.transactional_id.as_deref();
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| {
-        *stored_len = checked.len() as u64;
+        let stored_len = checked.len() as u64;
         let store = client.server_context.store_limit.as_ref();
         if let Some(store) = store {
-            store.check_space(client.engine(), partition, checked)?;
+            store.admit_batch(client.engine(), partition, checked, may_block)?;
         }
         let appended = match id {
             Some(id) => transactions::append(client.engine(), id, partition, checked),
@@ -252,7 +242,7 @@ fn append(
         if let Some(store) = store.filter(|_| !appended.is_duplicate) {
             let may_start_segment =
                 partition.log().is_ok_and(|log| appended.base_offset <= log.active_segment_base_offset());
-            store.record_batches(*stored_len, usize::from(may_start_segment));
+            store.record_batches(stored_len, usize::from(may_start_segment));
         }
         Ok(appended)
     })

@@ -102,7 +102,7 @@ fn add_partitions(
     drop(client.admit_producer(producer.id, partitions.iter().map(Arc::as_ref))?);
     if let Some(store) = &client.server_context.store_limit {
         let marker_bytes = partitions.len() as u64 * MARKER_BYTES;
-        store.make_space_for_markers(client.engine(), partitions, marker_bytes).map_err(ApiError::from_coordinator)?;
+        store.admit_markers(client.engine(), partitions, marker_bytes).map_err(ApiError::from_coordinator)?;
         store.record_batches(marker_bytes, partitions.len()); // any marker may roll a segment
     }
     let names: Vec<_> = partitions.iter().map(|partition| partition.name().clone()).collect();

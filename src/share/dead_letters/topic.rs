@@ -81,8 +81,6 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
 ///
 /// `is_exempt_from_size_limit` means that another topic has already accepted the record. `max.message.bytes` is then
 /// ignored, and `segment.bytes` is raised if necessary.
-///
-/// `store.max.bytes` is always ignored, because the original record can be deleted only after this append.
 pub(crate) fn finish_dead_letter_or_redriven_record<'b>(
     topics: &Topics,
     target: &Partition,

@@ -12,7 +12,7 @@
 //! 2. Trim the first segments of the logs, starting with the one that frees most.
 //! 3. Compact the logs in which that is [worth its cost](super::compaction_requests).
 //!
-//! Only then may `store.full.policy` refuse a record or [evict](super::eviction) live ones.
+//! Only then may [admission](crate::topic::admission) refuse a record or [evict](super::eviction) live ones.
 //!
 //! An application must be able to read expired records, or to change its settings, before the first retention check. Until then,
 //! records expire by age only when a writer lacks space.
@@ -25,12 +25,13 @@ use std::time::{Duration, Instant};
 use super::compaction_requests::{CompactionRequests, Shortage};
 use crate::cap::Cap;
 use crate::collections::SharedSort;
-use crate::config::{BrokerConfig, StoreFullPolicy};
-use crate::error::Result;
+use crate::config::BrokerConfig;
+use crate::error::{ErrorKind, Result};
 use crate::log::{Log, SpaceReclaimUrgency};
 use crate::random::random_u64;
 use crate::sync::native::AtomicBool as NativeAtomicBool;
 use crate::sync::{Arc, AtomicBool, Mutex, OnceLock, Ordering, Weak};
+use crate::topic::admission::SpaceGoal;
 use crate::topic::partition::Partition;
 use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
@@ -61,7 +62,7 @@ pub(crate) trait QueueSpace: Send + Sync {
     ) -> (u64, Result<()>);
 
     /// Does the same for a writer that lacks space, with less delay for the workers.
-    fn reclaim_for_writer(&self);
+    fn reclaim_for_writer(&self, urgency: SpaceReclaimUrgency);
 
     /// Returns whether a deletion has had to omit the queues, and should be repeated.
     fn has_omitted_queues(&self) -> bool;
@@ -70,7 +71,7 @@ pub(crate) trait QueueSpace: Send + Sync {
     fn unpin_removed_segments(&self);
 }
 
-/// The state behind [`Topics::reclaim_space`] and its relatives. It frees nothing until it is [attached](Topics::attach_reclaimer).
+/// The state behind [`Topics::reclaim_for_writer`] and its relatives. It frees nothing until it is [attached](Topics::attach_reclaimer).
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReclaimer {
     context: OnceLock<ReclaimContext>,
@@ -82,6 +83,8 @@ pub(crate) struct SpaceReclaimer {
     is_behind: NativeAtomicBool,
     /// Whether an append has found the disk full since the last search.
     has_found_disk_full: AtomicBool,
+    /// Whether the store has refused a write since the cleaner thread last looked.
+    has_refused_write: AtomicBool,
     /// Whether the disk had no room for a batch at the open, and no writer has searched for space since.
     was_full_at_open: NativeAtomicBool,
     /// Whether a retention check has run in this process.
@@ -95,7 +98,6 @@ pub(crate) struct SpaceReclaimer {
 struct ReclaimContext {
     topics: Weak<Topics>,
     queues: Weak<dyn QueueSpace>,
-    drops_oldest: bool,
     /// Whether retention and compaction may run without being asked for.
     applies_retention: bool,
     compacts: bool,
@@ -138,6 +140,11 @@ impl SpaceReclaimer {
         self.has_found_disk_full.store(true, Ordering::Relaxed);
     }
 
+    /// Records that the store has refused a write, so that the cleaner thread frees space for the next one.
+    pub(in crate::topic) fn on_refusal(&self) {
+        self.has_refused_write.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the topics, for a partition that needs space. There are none for a read-only broker.
     pub(in crate::topic) fn topics(&self) -> Option<Arc<Topics>> {
         self.context.get()?.topics.upgrade()
@@ -145,6 +152,10 @@ impl SpaceReclaimer {
 
     fn queues(&self) -> Option<Arc<dyn QueueSpace>> {
         self.context.get()?.queues.upgrade()
+    }
+
+    fn compacts(&self) -> bool {
+        self.context.get().is_some_and(|context| context.compacts)
     }
 
     fn applies_retention(&self) -> bool {
@@ -167,7 +178,6 @@ impl Topics {
         let _ = self.reclaimer().context.set(ReclaimContext {
             topics: Arc::downgrade(self),
             queues,
-            drops_oldest: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             applies_retention: config.has_background_retention() && !config.is_for_tool(),
             compacts: config.has_background_compaction() && !config.is_for_tool(),
         });
@@ -204,30 +214,61 @@ impl Topics {
             self.disk_space_reserve().mark_depleted();
         }
         if self.disk_space_reserve().is_disk_full() {
-            self.reclaim_space(0, None);
+            self.reclaim_for_full_disk();
         }
     }
 
-    /// Frees data that was given up, for a writer that has found the disk full or needs `bytes` more in the store. It waits until
-    /// `deadline` for a compaction that can help, or briefly without one. The caller must hold no lock.
+    /// Runs `append`. If the disk is full, frees space and runs it once more. The caller must hold no lock.
+    pub(crate) fn retry_on_full_disk<T>(&self, mut append: impl FnMut() -> Result<T>) -> Result<T> {
+        match append() {
+            Err(error) if *error.kind() == ErrorKind::StorageFull => {
+                self.reclaim_for_full_disk();
+                append()
+            }
+            appended => appended,
+        }
+    }
+
+    fn reclaim_for_full_disk(&self) {
+        self.reclaim_for_writer(SpaceGoal::below_limit(self.disk_usage(), 0), SpaceReclaimUrgency::Full, None);
+    }
+
+    /// Frees data that was given up, for a writer that has found the disk or the store full. It waits until `deadline` for a
+    /// compaction that can help, or briefly without one. The caller must hold no lock.
     ///
     /// Errors are only logged, because the writer reports the lack of space itself.
     #[cold]
-    pub(crate) fn reclaim_space(&self, bytes: u64, deadline: Option<Instant>) {
+    pub(in crate::topic) fn reclaim_for_writer(
+        &self,
+        goal: SpaceGoal<'_>,
+        urgency: SpaceReclaimUrgency,
+        deadline: Option<Instant>,
+    ) {
         let was_disk_full = self.disk_space_reserve().is_disk_full();
-        self.reclaimer().queues().inspect(|queues| queues.reclaim_for_writer());
-        self.reclaim_from_logs(bytes, was_disk_full, deadline);
+        self.reclaimer().queues().inspect(|queues| queues.reclaim_for_writer(urgency));
+        self.search_logs(goal, was_disk_full, true);
+        self.run_requested_compactions(goal, was_disk_full, deadline);
     }
 
-    /// Like [`reclaim_space`](Topics::reclaim_space), but leaves the queues alone.
-    pub(super) fn reclaim_from_logs(&self, bytes: u64, is_disk_full: bool, deadline: Option<Instant>) {
-        self.search_logs(bytes, is_disk_full, true);
-        let has_space = || self.disk_usage().has_space(bytes);
+    /// Frees all that was given up and keeps the store above its limit. Unless it `may_compact`, it leaves that step to the cleaner
+    /// thread. The caller must hold no lock.
+    pub(in crate::topic) fn reclaim_for_accepted_work(&self, may_compact: bool) {
+        let goal = SpaceGoal::below_limit(self.disk_usage(), 0);
+        self.reclaimer().queues().inspect(|queues| queues.reclaim_for_writer(SpaceReclaimUrgency::Critical));
+        self.search_logs(goal, false, false);
+        if may_compact {
+            self.run_requested_compactions(goal, false, None);
+        }
+    }
+
+    /// Runs or awaits the compactions that a search has requested, until `goal` is met.
+    pub(super) fn run_requested_compactions(&self, goal: SpaceGoal<'_>, is_disk_full: bool, deadline: Option<Instant>) {
+        let has_space = || goal.is_met();
         if has_space() && !is_disk_full {
             return;
         }
         let requested = self.partitions_whose_log(&Log::awaits_requested_compaction);
-        if requested.is_empty() || !self.reclaimer().context.get().is_some_and(|context| context.compacts) {
+        if requested.is_empty() || !self.reclaimer().compacts() {
             return;
         }
         let is_needed = || {
@@ -268,10 +309,10 @@ impl Topics {
     }
 
     /// Runs the steps for the logs, but only requests the compaction. `is_for_writer` says that a record depends on the result.
-    fn search_logs(&self, bytes: u64, is_disk_full: bool, is_for_writer: bool) {
+    fn search_logs(&self, goal: SpaceGoal<'_>, is_disk_full: bool, is_for_writer: bool) {
         let (reclaimer, usage, mut changed) = (self.reclaimer(), self.disk_usage(), Vec::new());
         let is_disk_full = reclaimer.has_found_disk_full.swap(false, Ordering::Relaxed) || is_disk_full;
-        let is_short = || is_disk_full || !usage.has_space(bytes);
+        let is_short = || is_disk_full || !goal.is_met();
         if !is_short() {
             return;
         }
@@ -282,8 +323,8 @@ impl Topics {
             return;
         }
         let for_disk = usage.bytes().saturating_sub(if is_disk_full { FULL_DISK_TARGET_BYTES } else { 0 });
-        let bytes_to_keep = usage.eviction_target_bytes(bytes).min(for_disk);
-        let has_enough = || usage.has_space(bytes) && (!is_disk_full || usage.bytes() <= for_disk);
+        let bytes_to_keep = usage.bytes().saturating_sub(goal.excess_bytes()).min(for_disk);
+        let has_enough = || goal.is_met() && (!is_disk_full || usage.bytes() <= for_disk);
         let partitions = self.all_partitions();
         self.current_time_for_retention(); // passes the current expiry time to the logs
         let expires_by_age = is_for_writer || reclaimer.has_checked_retention.load(Ordering::Relaxed);
@@ -334,10 +375,13 @@ impl Topics {
         requests: &mut CompactionRequests,
         changed: &mut Vec<Arc<Partition>>,
     ) {
-        let Some(context) = self.reclaimer().context.get().filter(|context| context.compacts) else { return };
+        if !self.reclaimer().compacts() {
+            return;
+        }
+        let evictable_bytes = if self.drops_oldest() { self.eviction_split().evictable_bytes } else { 0 };
         let shortage = match is_disk_full {
             true => Shortage::Disk { has_reserve: self.disk_space_reserve().can_spare(0) },
-            false => Shortage::Store { evictable_bytes: if context.drops_oldest { self.evictable_bytes() } else { 0 } },
+            false => Shortage::Store { evictable_bytes },
         };
         for partition in requests.select(partitions, shortage, self.layout.clock.instant()) {
             let request = || partition.log().and_then(|log| log.request_compaction().and(log.sync_to(log.log_end())));
@@ -357,15 +401,16 @@ impl Topics {
         let Some(queues) = reclaimer.queues() else { return };
         let is_disk_full = self.disk_space_reserve().is_disk_full();
         // Some writers only retry a rejected append: producer batches, the record scheduler and the mirror.
-        let was_rejected = usage.take_rejected_append_flag();
+        let was_rejected = reclaimer.has_refused_write.swap(false, Ordering::Relaxed);
         let has_failed_writer = was_rejected || reclaimer.has_found_disk_full.load(Ordering::Relaxed);
         if has_failed_writer || is_disk_full {
             let _ = queues.delete_finished_records(SpaceReclaimUrgency::Full, &|_| true);
             let headroom = usage.limit_bytes().filter(|_| was_rejected).map_or(0, |limit| limit / 20);
-            self.search_logs(headroom, is_disk_full, has_failed_writer);
+            self.search_logs(SpaceGoal::below_limit(usage, headroom), is_disk_full, has_failed_writer);
         } else if queues.has_omitted_queues() {
             let _ = queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| true);
         }
+        self.admit_progress_in_background();
     }
 
     /// Deletes the segments beyond `retention.bytes` of the logs that have rolled, until `deadline`.

@@ -1,13 +1,12 @@
 //! Appending of batches that were encoded by a client or read from another log.
 
-use std::cell::Cell;
-
 use super::Partition;
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, Log, PooledDecompressor, ProducerBatch};
 use crate::record::{BatchRejection, BatchStamp, ValidationRules, validate};
 use crate::sync::Arc;
+use crate::topic::admission::{Patience, SpaceRequest};
 use crate::topic::topic_name::is_internal;
 use crate::types::{Durability, Offset, Timestamp};
 
@@ -74,24 +73,28 @@ impl Partition {
     ///
     /// The batch may be in the log after [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io).
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
+        self.admit_and_append_batch(batch, acks, Patience::Free)
+    }
+
+    /// Like [`append_batch`](Partition::append_batch), but a full store may do what `patience` allows.
+    pub(crate) fn admit_and_append_batch(
+        self: &Arc<Self>,
+        batch: &[u8],
+        acks: Acks,
+        patience: Patience<'_>,
+    ) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
-        let stored_len = Cell::new(batch.len() as u64);
-        let append = |checked: &mut [u8]| {
-            stored_len.set(checked.len() as u64);
-            self.check_space_for(checked, 0)?;
-            self.append(checked, Durability::Os, synced_by_caller)
-        };
-        let attempt = || self.validate_and_append(&mut batch.to_vec(), false, None, append);
-        let reclaimer = &self.flusher.reclaimer;
-        if reclaimer.is_behind() {
-            reclaimer.topics().inspect(|topics| topics.make_room());
-        }
-        let appended = attempt().or_else(|error| {
-            let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
-            reclaimer.topics().filter(|_| is_full).ok_or(error)?.reclaim_space(stored_len.get(), None);
-            attempt()
+        let topics = self.flusher.reclaimer.topics(); // a read-only directory has none, and refuses the append itself
+        topics.iter().filter(|_| self.flusher.reclaimer.is_behind()).for_each(|topics| topics.make_room());
+        let appended = self.validate_and_append(&mut batch.to_vec(), false, None, |checked| {
+            self.admit(checked, patience)?;
+            let mut append = || self.append(checked, Durability::Os, synced_by_caller);
+            match &topics {
+                Some(topics) => topics.retry_on_full_disk(append),
+                None => append(),
+            }
         })?;
         let end = appended.last_offset + 1;
         if waits && !self.meets_durability(end, Durability::Os)? {
@@ -103,7 +106,7 @@ impl Partition {
     /// Validates `batch` and passes it to `append`. Unlike [`append_batch`](Partition::append_batch), this modifies the
     /// header in place and does not wait for a sync.
     ///
-    /// `append` must check that the store has space, because it can get a rebuilt batch that is much larger.
+    /// `append` must have the store admit the batch, because it can get a rebuilt batch that is much larger.
     /// If `allow_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
     /// `max_decompressed_bytes` replaces the topic's limit on the decompressed size of the records.
     pub(crate) fn validate_and_append(
@@ -133,13 +136,10 @@ impl Partition {
         })
     }
 
-    /// Fails with `StoreFull` unless the batch [fits](Log::has_space_for). Call it once for each batch.
-    pub(crate) fn check_space_for(&self, batch: &[u8], overhead: u64) -> Result<()> {
-        let log = self.log()?;
-        if log.has_space_for(batch, overhead) {
-            return Ok(());
-        }
-        Err(log.disk_usage().reject_as_full_with(overhead).in_partition(self.name()))
+    /// Has the store admit an encoded batch for this partition.
+    pub(crate) fn admit(&self, batch: &[u8], patience: Patience<'_>) -> Result<()> {
+        let Some(topics) = self.flusher.reclaimer.topics() else { return Ok(()) };
+        topics.admit(SpaceRequest::for_batch(self, batch), patience).map_err(|error| error.in_partition(self.name()))
     }
 
     /// Returns where a repeated request was stored, if it was.

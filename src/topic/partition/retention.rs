@@ -33,8 +33,7 @@ impl Partition {
     /// Asks the jobs layer whether the finished records of a queue may be deleted now.
     pub(crate) fn announce_reclaim(&self, urgency: SpaceReclaimUrgency) -> Result<bool> {
         let observer = self.deletion_observer.get().and_then(Weak::upgrade);
-        observer
-            .map_or(Ok(true), |observer| observer.before_reclaim(self, matches!(urgency, SpaceReclaimUrgency::Full)))
+        observer.map_or(Ok(true), |observer| observer.before_reclaim(self, SpaceReclaimUrgency::Routine < urgency))
     }
 
     /// Deletes the records below the offset `before`, and returns the new log start.

@@ -538,17 +538,18 @@ fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
 }
 
 #[test]
-fn store_limit_applies_to_scheduled_records() {
+fn scheduled_records_that_fill_the_store_arrive_when_due() {
     let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let broker = &disk.open_broker(store.dir.path(), config().store_max_bytes(Some(20_000))).unwrap();
     broker.create_topic("t", 1, no_fsync()).unwrap();
     let producer = producer(broker);
     let (value, at) = ([7; 1000], now(&disk) + 1000);
-    let error = (0..30).find_map(|_| producer.schedule(ProducerRecord::new("t", &value), at).err()).unwrap();
+    let refuse = |count| Some((count, producer.schedule(ProducerRecord::new("t", &value), at).err()?));
+    let (scheduled, error) = (0..30).find_map(refuse).unwrap();
     assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
     disk.clock().advance(Duration::from_secs(2));
     run_due_timers(broker);
-    assert!(all_values(broker).is_empty(), "the store has no space for the due records");
+    assert_eq!(all_values(broker).len(), scheduled);
 }
 
 /// A failed sync makes the partition read-only until the next open.

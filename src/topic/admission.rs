@@ -1,0 +1,335 @@
+//! Admission: the one place that decides whether a write fits within `store.max.bytes`.
+//!
+//! [`Topics::admit`] checks the ceiling of a write, frees what was given up, applies `store.full.policy`, and checks the same ceiling
+//! again. The [kind](WriteKind) of the write determines that ceiling.
+//!
+//! # Invariants
+//!
+//! 1. The *counted bytes* are the batches of all logs, the journal, and the batches whose write a producer has deferred. At a close, the
+//!    first part equals the sum of the logs.
+//! 2. No ceiling is below the limit, so a write that fits below the limit needs no lock.
+//! 3. Tombstones use at most their reserve before the store is below its limit again.
+//! 4. A move and progress are never refused. Each time that they have added one step to a full store, they wait until it has freed
+//!    what it can. That includes the sources of the earlier moves.
+//! 5. Admission reserves nothing. Writers that are admitted at the same time can each pass their ceiling by one batch.
+
+use std::time::{Duration, Instant};
+
+use super::background::eviction::COMPACTION_WAIT;
+use super::partition::Partition;
+use super::topics::Topics;
+use crate::cap::Cap;
+use crate::config::{BrokerConfig, StoreFullPolicy};
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::{DiskUsage, SpaceReclaimUrgency};
+use crate::sync::Mutex;
+
+const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
+
+/// A step has this many bytes more than a sixteenth of the limit, because freeing space costs about ten syncs.
+const STEP_EXTRA_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
+
+/// How often a writer that waits for space tries to free some.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a write means for a full store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    /// Records, jobs and scheduled records. They may not exceed the limit.
+    New,
+    /// A result that is larger than its job. It may exceed the limit by a 32nd.
+    Result,
+    /// Tombstones and their markers. They may add a sixteenth of the limit to a full store, however full it is.
+    Tombstone,
+    /// The copy of a record whose original can then be freed, such as a due or a redriven one.
+    Move,
+    /// The state of groups and jobs. It is written under locks, so it is admitted before the next job starts, and once a second.
+    Progress,
+}
+
+/// What a call may do if its write does not fit. The released calls differ in this.
+#[derive(Clone, Copy)]
+pub(crate) enum Patience<'a> {
+    /// It does not block, and frees nothing.
+    None,
+    /// It frees what was given up.
+    Free,
+    /// It also evicts records under `drop-oldest`.
+    Evict,
+    /// It also waits under `block`, until `deadline` if there is one, or until `is_cancelled` returns true.
+    Wait { deadline: Option<Instant>, is_cancelled: &'a dyn Fn() -> bool },
+}
+
+/// Bytes that count toward the limit for one writer, besides the counted bytes.
+pub(crate) trait Overhead {
+    fn bytes(&self) -> u64;
+
+    /// Returns the part that no eviction frees.
+    fn permanent_bytes(&self) -> u64 {
+        0
+    }
+}
+
+impl Overhead for u64 {
+    fn bytes(&self) -> u64 {
+        *self
+    }
+}
+
+/// A write that asks for space.
+#[derive(Clone, Copy)]
+pub(crate) struct SpaceRequest<'a> {
+    kind: WriteKind,
+    bytes: u64,
+    overhead: &'a dyn Overhead,
+}
+
+impl<'a> SpaceRequest<'a> {
+    pub(crate) const PROGRESS: SpaceRequest<'static> = SpaceRequest::new(WriteKind::Progress, 0);
+
+    pub(crate) const fn new(kind: WriteKind, bytes: u64) -> Self {
+        SpaceRequest { kind, bytes, overhead: &0_u64 }
+    }
+
+    /// Describes the append of an encoded batch of the application.
+    pub(crate) fn for_batch(partition: &'a Partition, batch: &[u8]) -> Self {
+        let limited = partition.log().ok().filter(|log| log.disk_usage().limit_bytes().is_some());
+        let only_deletes = limited.is_some_and(|log| log.only_deletes(batch));
+        SpaceRequest::new(if only_deletes { WriteKind::Tombstone } else { WriteKind::New }, batch.len() as u64)
+    }
+
+    pub(crate) fn with_overhead(self, overhead: &'a dyn Overhead) -> Self {
+        SpaceRequest { overhead, ..self }
+    }
+
+    /// Returns the size that the store would have after the write.
+    #[inline]
+    fn total_bytes(&self, usage: &DiskUsage) -> u64 {
+        usage.counted_bytes().saturating_add(self.overhead.bytes()).saturating_add(self.bytes)
+    }
+}
+
+/// The ceiling below which freeing space must bring a write.
+#[derive(Clone, Copy)]
+pub(super) struct SpaceGoal<'a> {
+    usage: &'a DiskUsage,
+    request: SpaceRequest<'a>,
+    ceiling: u64,
+}
+
+impl<'a> SpaceGoal<'a> {
+    pub(super) fn new(usage: &'a DiskUsage, request: SpaceRequest<'a>, ceiling: u64) -> Self {
+        SpaceGoal { usage, request, ceiling }
+    }
+
+    /// Returns the goal that `bytes` more fit below the limit, if there is one.
+    pub(super) fn below_limit(usage: &'a DiskUsage, bytes: u64) -> Self {
+        SpaceGoal::new(usage, SpaceRequest::new(WriteKind::New, bytes), usage.limit_bytes().unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn is_met(&self) -> bool {
+        self.request.total_bytes(self.usage) <= self.ceiling
+    }
+
+    /// Returns how many bytes are worth freeing. They leave a twentieth of the limit, so that the next write need not free more.
+    pub(super) fn excess_bytes(&self) -> u64 {
+        let headroom = self.usage.limit_bytes().map_or(0, |limit| limit / 20);
+        let total = self.request.total_bytes(self.usage).saturating_add(headroom.saturating_sub(self.request.bytes));
+        total.saturating_sub(self.ceiling)
+    }
+
+    /// Returns whether the write would fit if the logs had only `kept_bytes`.
+    pub(super) fn is_reachable_beside(&self, kept_bytes: u64) -> bool {
+        let permanent = kept_bytes.saturating_add(self.request.overhead.permanent_bytes());
+        permanent.saturating_add(self.request.bytes) <= self.ceiling
+    }
+}
+
+/// The policy, and the use of the space above the limit.
+#[derive(Debug)]
+pub(super) struct Admission {
+    policy: StoreFullPolicy,
+    reserves: Mutex<Reserves>,
+}
+
+#[derive(Debug, Default)]
+struct Reserves {
+    /// The part of their reserve that tombstones have used since the store was last below its limit.
+    tombstone_bytes: u64,
+    /// The size that they have brought the store to. Space that is freed below it can be used again.
+    tombstone_level: u64,
+    /// The smallest size of the store since it last freed what it could. Moves and progress may add a step to it.
+    settled_level: u64,
+}
+
+impl Admission {
+    pub(super) fn new(config: &BrokerConfig) -> Self {
+        Admission { policy: config.get_store_full_policy(), reserves: Mutex::default() }
+    }
+}
+
+impl Reserves {
+    fn ceiling(&self, kind: WriteKind, limit: u64) -> u64 {
+        let ceiling = match kind {
+            WriteKind::New => limit,
+            WriteKind::Result => limit.saturating_add(tombstone_reserve_bytes(limit) - limit / 32),
+            WriteKind::Tombstone => self.tombstone_level.max(limit.saturating_add(tombstone_reserve_bytes(limit))),
+            WriteKind::Move | WriteKind::Progress => self.settled_level.max(limit).saturating_add(step_bytes(limit)),
+        };
+        debug_assert!(limit <= ceiling);
+        ceiling
+    }
+
+    /// Lets tombstones of `bytes` raise the store to `total` bytes, if their reserve has room. Open batches, progress and a lowered limit
+    /// can leave the store far above its limit. They do not use up the reserve, because a compacted topic has no other way out.
+    fn charge_tombstones(&mut self, bytes: u64, total: u64, limit: u64) {
+        if self.tombstone_bytes.saturating_add(bytes) <= tombstone_reserve_bytes(limit) {
+            self.tombstone_bytes += bytes;
+            self.tombstone_level = self.tombstone_level.max(total);
+        }
+        debug_assert!(self.tombstone_bytes <= tombstone_reserve_bytes(limit));
+    }
+}
+
+fn tombstone_reserve_bytes(limit: u64) -> u64 {
+    (limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN)
+}
+
+fn step_bytes(limit: u64) -> u64 {
+    limit / 16 + STEP_EXTRA_BYTES.get()
+}
+
+impl Topics {
+    /// Returns whether a write fits now. It is the part of [`admit`](Topics::admit) that never blocks.
+    #[inline]
+    pub(crate) fn try_admit(&self, request: SpaceRequest<'_>) -> bool {
+        let usage = self.disk_usage();
+        usage.limit_bytes().is_none_or(|limit| request.total_bytes(usage) <= limit || self.fits_above(limit, request))
+    }
+
+    /// Admits a write, and makes room for it as far as `patience` allows. Unless that is `None`, the caller must hold no lock.
+    ///
+    /// # Errors
+    ///
+    /// `StoreFull`, except for a move or progress. Its source is the first error of an eviction, if any.
+    #[inline]
+    pub(crate) fn admit(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<()> {
+        if self.try_admit(request) { Ok(()) } else { self.admit_to_full_store(request, patience) }
+    }
+
+    /// Admits a move or progress, which may have to wait but is never refused. The caller must hold no lock.
+    #[inline]
+    pub(crate) fn admit_accepted_work(&self, request: SpaceRequest<'_>) {
+        let admitted = self.admit(request, Patience::Free);
+        debug_assert!(admitted.is_ok(), "{:?} is refused", request.kind);
+    }
+
+    /// Returns how many bytes moves may add before they must be admitted again.
+    pub(crate) fn room_for_moves(&self) -> u64 {
+        let Some(limit) = self.disk_usage().limit_bytes() else { return u64::MAX };
+        self.ceiling(WriteKind::Move, limit).saturating_sub(self.disk_usage().counted_bytes())
+    }
+
+    /// Returns whether a full store evicts records.
+    pub(crate) fn drops_oldest(&self) -> bool {
+        self.admission.policy == StoreFullPolicy::DropOldest
+    }
+
+    #[cold]
+    fn fits_above(&self, limit: u64, request: SpaceRequest<'_>) -> bool {
+        let total = request.total_bytes(self.disk_usage());
+        self.with_reserves(limit, |reserves| {
+            if request.kind == WriteKind::Tombstone {
+                reserves.charge_tombstones(request.bytes, total, limit);
+            }
+            total <= reserves.ceiling(request.kind, limit)
+        })
+    }
+
+    #[cold]
+    fn admit_to_full_store(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<()> {
+        let (usage, clock) = (&**self.disk_usage(), &self.layout.clock);
+        let Some(limit) = usage.limit_bytes() else { return Ok(()) };
+        if matches!(request.kind, WriteKind::Move | WriteKind::Progress) {
+            if !matches!(patience, Patience::None) {
+                self.settle(limit, true);
+            }
+            return Ok(());
+        }
+        let compaction_deadline = match patience {
+            Patience::None => return Err(self.refuse(request, limit)),
+            Patience::Free | Patience::Evict => None,
+            Patience::Wait { deadline, .. } => deadline.or_else(|| clock.instant().checked_add(COMPACTION_WAIT)),
+        };
+        let goal = || SpaceGoal::new(usage, request, self.ceiling(request.kind, limit));
+        let fits_after_freeing = || {
+            self.reclaim_for_writer(goal(), SpaceReclaimUrgency::Full, compaction_deadline);
+            self.try_admit(request)
+        };
+        if fits_after_freeing() {
+            return Ok(());
+        }
+        match (self.admission.policy, patience) {
+            (StoreFullPolicy::DropOldest, Patience::Evict | Patience::Wait { .. }) => match self.evict_oldest(goal()) {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => return Err(self.refuse(request, limit).caused_by(error)),
+            },
+            (StoreFullPolicy::Block, Patience::Wait { deadline, is_cancelled }) => {
+                let mut until = clock.instant();
+                while deadline.is_none_or(|deadline| until < deadline) && !is_cancelled() {
+                    until += RETRY_INTERVAL;
+                    until = deadline.map_or(until, |deadline| deadline.min(until));
+                    usage.wait_for_space(until, &|| goal().is_met() || is_cancelled());
+                    if !is_cancelled() && (self.try_admit(request) || fits_after_freeing()) {
+                        return Ok(());
+                    }
+                }
+            }
+            _ => {}
+        }
+        Err(self.refuse(request, limit))
+    }
+
+    /// Admits the progress that no worker has admitted, such as commits. The cleaner thread calls it, and so it waits for no compaction.
+    pub(super) fn admit_progress_in_background(&self) {
+        if let Some(limit) = self.disk_usage().limit_bytes().filter(|_| !self.try_admit(SpaceRequest::PROGRESS)) {
+            self.settle(limit, false);
+        }
+    }
+
+    /// Frees what the store can, and lets the next step begin at the size that remains.
+    fn settle(&self, limit: u64, may_compact: bool) {
+        let usage = self.disk_usage();
+        self.reclaim_for_accepted_work(may_compact);
+        self.with_reserves(limit, |reserves| reserves.settled_level = usage.counted_bytes());
+    }
+
+    fn ceiling(&self, kind: WriteKind, limit: u64) -> u64 {
+        self.with_reserves(limit, |reserves| reserves.ceiling(kind, limit))
+    }
+
+    /// Locks the reserves, and first gives them the space that was freed since the last call.
+    fn with_reserves<T>(&self, limit: u64, access: impl FnOnce(&mut Reserves) -> T) -> T {
+        let mut reserves = self.admission.reserves.lock();
+        let lowest = self.disk_usage().take_lowest_counted_bytes();
+        reserves.settled_level = reserves.settled_level.min(lowest);
+        if lowest <= limit {
+            (reserves.tombstone_bytes, reserves.tombstone_level) = (0, 0);
+        }
+        access(&mut reserves)
+    }
+
+    fn refuse(&self, request: SpaceRequest<'_>, limit: u64) -> Error {
+        self.flusher().reclaimer.on_refusal();
+        let used = self.disk_usage().counted_bytes().saturating_add(request.overhead.bytes());
+        Error::new(ErrorKind::StoreFull { used, limit })
+    }
+
+    /// Checks the first invariant. Call it when all logs are closed.
+    pub(super) fn check_accounting(&self) {
+        let partitions = self.all_partitions();
+        let sizes = partitions.iter().filter_map(|partition| Some(partition.opened_log()?.size()));
+        debug_assert_eq!(self.disk_usage().bytes(), sizes.sum::<u64>(), "the counted bytes differ from the logs");
+    }
+}
