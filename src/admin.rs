@@ -33,7 +33,7 @@ pub use crate::log::{Cut, DamagedFile, PartitionRecovery, PossibleLoss};
 pub use crate::schedule::ScheduleStats;
 pub use crate::sys::{SyncMethod, SyncStats};
 pub use crate::topic::{
-    BackupReport, CompactionStats, FailedCompaction, MissedRecords, RecoveryReport, TopicDescription,
+    BackupReport, CompactionStats, FailedCompaction, MissedRecords, RecoveryReport, RefusedWrites, TopicDescription,
 };
 pub use crate::types::MissCause;
 

@@ -14,6 +14,7 @@ mod properties;
 mod queue_part;
 mod queue_settings;
 mod record_format;
+mod refusals;
 mod replica_status;
 mod sending;
 mod stop;

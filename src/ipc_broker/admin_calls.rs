@@ -11,7 +11,7 @@ use crate::group::{GroupDescription, GroupListing};
 use crate::ipc::{Properties, calls, wire_enum, wire_struct, with_borrowed_properties};
 use crate::schedule::ScheduledId;
 use crate::share::ShareRecordDescription;
-use crate::topic::{BackupReport, MissedRecords, TopicDescription};
+use crate::topic::{BackupReport, MissedRecords, RefusedWrites, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 type Offsets = Vec<(TopicPartition, Offset)>;
@@ -75,6 +75,9 @@ calls! {
     116 Idempotent GetStats {} -> BrokerStats = |broker: &Broker| broker.engine().check_open().map(|()| broker.stats());
     121 Idempotent GetMissedRecords {} -> (u64, Vec<MissedRecords>) = |broker: &Broker| {
         broker.engine().check_open().map(|()| broker.engine().topics.layout().miss_reporter.counts())
+    };
+    124 Idempotent GetRefusedWrites {} -> Option<RefusedWrites> = |broker: &Broker| {
+        broker.engine().check_open().map(|()| broker.engine().topics.refused_writes())
     };
     122 AtMostOnce DeleteRecordsOnce { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
         broker.engine().delete_records_once(&*broker.partition(&partition)?, before)

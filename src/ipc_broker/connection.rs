@@ -444,16 +444,13 @@ impl Connection {
     }
 
     /// See [`Broker::stats`]. An owner of release 0.1.3 or earlier answers with
-    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion), and one of release 0.1.6 or earlier counts no missed records.
+    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion), one of release 0.1.6 or earlier counts no missed records, and
+    /// one of release 0.1.7 or earlier no refused writes.
     pub fn stats(&self) -> Result<BrokerStats> {
         let stats = self.administer(GetStats {})?;
-        match self.administer(GetMissedRecords {}) {
-            Ok((missed_record_count, missed_records)) => {
-                Ok(BrokerStats { missed_record_count, missed_records, ..stats })
-            }
-            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => Ok(stats),
-            Err(error) => Err(error),
-        }
+        let (missed_record_count, missed_records) = default_if_unsupported(self.administer(GetMissedRecords {}))?;
+        let refused_writes = default_if_unsupported(self.administer(GetRefusedWrites {}))?;
+        Ok(BrokerStats { missed_record_count, missed_records, refused_writes, ..stats })
     }
 
     /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.
@@ -521,4 +518,12 @@ impl Connection {
 
 fn checked_properties(config: &TopicConfig) -> Result<Properties> {
     config.check().map(|()| to_owned_properties(config.to_stored_properties()))
+}
+
+/// Returns the default for a call that an owner of an earlier release does not know.
+fn default_if_unsupported<T: Default>(response: Result<T>) -> Result<T> {
+    match response {
+        Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => Ok(T::default()),
+        response => response,
+    }
 }

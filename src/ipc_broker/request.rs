@@ -211,6 +211,7 @@ requests! { |call, session, engine|
     GetMetrics => administer(call),
     GetStats => administer(call),
     GetMissedRecords => administer(call),
+    GetRefusedWrites => administer(call),
     GetRecoveryReport => administer(call),
     IsBorrowed => respond(call.run(session.broker)),
     ListDeadLetters => administer(call),

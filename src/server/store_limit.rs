@@ -14,7 +14,7 @@
 use crate::broker::Engine;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicU64, Ordering};
-use crate::topic::{Overhead, Partition, Patience, SpaceRequest, TopicTotals, WriteKind};
+use crate::topic::{Overhead, Partition, Patience, Refusal, SpaceRequest, TopicTotals, WriteKind};
 
 /// The assumed allocation unit of the file system.
 const BLOCK_BYTES: u64 = 4096;
@@ -124,7 +124,8 @@ impl StoreLimit {
         let overhead = ClientOverhead { limit: self, engine };
         let request = SpaceRequest::new(WriteKind::New, topic_bytes(growth)).with_overhead(&overhead);
         topic_bytes(engine.topics.totals().plus(growth)) <= self.max_topic_bytes()
-            && (engine.topics.drops_oldest() || engine.topics.admit(request, Patience::None).is_ok())
+            && (engine.topics.drops_oldest()
+                || engine.topics.admit(request, Patience::None).map_err(Refusal::report).is_ok())
     }
 
     /// Returns whether the snapshots of `count` producer states fit.
@@ -158,7 +159,11 @@ impl StoreLimit {
             let journal = topics.disk_usage().bytes_with_journal().saturating_sub(topics.disk_usage().bytes());
             let capacity = self.limit_bytes.saturating_sub(overhead.permanent_bytes() + journal);
             let [size, limit] = [len, capacity].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-            if topics.drops_oldest() && limit < size { Error::record_too_large(size, limit) } else { refusal }
+            match may_block {
+                false => refusal.into_provisional_error(),
+                true if topics.drops_oldest() && limit < size => Error::record_too_large(size, limit),
+                true => refusal.report(),
+            }
         })
     }
 }

@@ -13,14 +13,19 @@
 //!    what it can. That includes the sources of the earlier moves.
 //! 5. Admission reserves nothing. Writers that are admitted at the same time can each pass their ceiling by one batch.
 
+mod refusals;
+
 use std::time::{Duration, Instant};
 
+pub(crate) use self::refusals::Refusal;
+use self::refusals::RefusalHistory;
+pub use self::refusals::RefusedWrites;
 use super::background::eviction::COMPACTION_WAIT;
 use super::partition::Partition;
 use super::topics::Topics;
 use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind};
 use crate::log::{DiskUsage, SpaceReclaimUrgency};
 use crate::sync::Mutex;
 
@@ -150,6 +155,7 @@ impl<'a> SpaceGoal<'a> {
 pub(super) struct Admission {
     policy: StoreFullPolicy,
     reserves: Mutex<Reserves>,
+    refusals: Mutex<RefusalHistory>,
 }
 
 #[derive(Debug, Default)]
@@ -164,7 +170,7 @@ struct Reserves {
 
 impl Admission {
     pub(super) fn new(config: &BrokerConfig) -> Self {
-        Admission { policy: config.get_store_full_policy(), reserves: Mutex::default() }
+        Admission { policy: config.get_store_full_policy(), reserves: Mutex::default(), refusals: Mutex::default() }
     }
 }
 
@@ -211,9 +217,9 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// `StoreFull`, except for a move or progress. Its source is the first error of an eviction, if any.
+    /// A refusal, except for a move or progress. It becomes `StoreFull`, whose source is the first error of an eviction, if any.
     #[inline]
-    pub(crate) fn admit(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<()> {
+    pub(crate) fn admit(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<(), Refusal<'_>> {
         if self.try_admit(request) { Ok(()) } else { self.admit_to_full_store(request, patience) }
     }
 
@@ -226,8 +232,7 @@ impl Topics {
 
     /// Returns how many bytes moves may add before they must be admitted again.
     pub(crate) fn room_for_moves(&self) -> u64 {
-        let Some(limit) = self.disk_usage().limit_bytes() else { return u64::MAX };
-        self.ceiling(WriteKind::Move, limit).saturating_sub(self.disk_usage().counted_bytes())
+        self.ceiling(WriteKind::Move).saturating_sub(self.disk_usage().counted_bytes())
     }
 
     /// Returns whether a full store evicts records.
@@ -247,7 +252,7 @@ impl Topics {
     }
 
     #[cold]
-    fn admit_to_full_store(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<()> {
+    fn admit_to_full_store(&self, request: SpaceRequest<'_>, patience: Patience<'_>) -> Result<(), Refusal<'_>> {
         let (usage, clock) = (&**self.disk_usage(), &self.layout.clock);
         let Some(limit) = usage.limit_bytes() else { return Ok(()) };
         if matches!(request.kind, WriteKind::Move | WriteKind::Progress) {
@@ -261,7 +266,7 @@ impl Topics {
             Patience::Free | Patience::Evict => None,
             Patience::Wait { deadline, .. } => deadline.or_else(|| clock.instant().checked_add(COMPACTION_WAIT)),
         };
-        let goal = || SpaceGoal::new(usage, request, self.ceiling(request.kind, limit));
+        let goal = || self.goal_of(request);
         let fits_after_freeing = || {
             self.reclaim_for_writer(goal(), SpaceReclaimUrgency::Full, compaction_deadline);
             self.try_admit(request)
@@ -305,8 +310,13 @@ impl Topics {
         self.with_reserves(limit, |reserves| reserves.settled_level = usage.counted_bytes());
     }
 
-    fn ceiling(&self, kind: WriteKind, limit: u64) -> u64 {
-        self.with_reserves(limit, |reserves| reserves.ceiling(kind, limit))
+    fn ceiling(&self, kind: WriteKind) -> u64 {
+        let ceiling = |limit| self.with_reserves(limit, |reserves| reserves.ceiling(kind, limit));
+        self.disk_usage().limit_bytes().map_or(u64::MAX, ceiling)
+    }
+
+    fn goal_of<'a>(&'a self, request: SpaceRequest<'a>) -> SpaceGoal<'a> {
+        SpaceGoal::new(self.disk_usage(), request, self.ceiling(request.kind))
     }
 
     /// Locks the reserves, and first gives them the space that was freed since the last call.
@@ -320,10 +330,9 @@ impl Topics {
         access(&mut reserves)
     }
 
-    fn refuse(&self, request: SpaceRequest<'_>, limit: u64) -> Error {
-        self.flusher().reclaimer.on_refusal();
+    fn refuse(&self, request: SpaceRequest<'_>, limit: u64) -> Refusal<'_> {
         let used = self.disk_usage().counted_bytes().saturating_add(request.overhead.bytes());
-        Error::new(ErrorKind::StoreFull { used, limit })
+        Refusal::new(self, request, Error::new(ErrorKind::StoreFull { used, limit }))
     }
 
     /// Checks the first invariant. Call it when all logs are closed.

@@ -30,7 +30,8 @@ mod topics;
 
 #[cfg(feature = "server")]
 pub(crate) use admission::Overhead;
-pub(crate) use admission::{Patience, SpaceRequest, WriteKind};
+pub use admission::RefusedWrites;
+pub(crate) use admission::{Patience, Refusal, SpaceRequest, WriteKind};
 pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub use background::compaction::{CompactionStats, FailedCompaction};

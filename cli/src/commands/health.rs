@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use thalweg::admin::OwnerKind;
+use thalweg::admin::{OwnerKind, RefusedWrites};
 use thalweg::queue::{Wait, WaitReason};
 use thalweg::replica::ReplicaState;
 use thalweg::{Connection, ErrorKind};
@@ -18,6 +18,7 @@ use crate::hint::hint;
 use crate::misses::{Misses, describe_miss};
 use crate::numbers::MetricsSnapshot;
 use crate::output::notice;
+use crate::refusals::{refusals_to_json, refused_writes};
 use crate::replica_status::ReplicaStatus;
 use crate::units::{age_text, parse_duration, pluralize};
 
@@ -31,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Exit with 0 only if the application is running and all its partitions are open
 ///
 /// With --wait, the check is repeated until it passes, for example after starting the service. It takes no lock.
-/// Records that the application has missed are printed as warnings, and do not change the exit code.
+/// A full store, and records that the application has missed, are printed as warnings, and do not change the exit code.
 #[derive(Args, Debug)]
 pub(crate) struct Health {
     /// How long the application may take to answer
@@ -83,6 +84,7 @@ impl Health {
 struct Running {
     replica: Option<ReplicaStatus>,
     misses: Misses,
+    refused: Option<RefusedWrites>,
 }
 
 impl Running {
@@ -96,6 +98,9 @@ impl Running {
             object["missed_record_count"] = json!(self.misses.count);
             object["missed_records"] = self.misses.to_json();
         }
+        if let Some(refused) = &self.refused {
+            object["refused_writes"] = refusals_to_json(refused);
+        }
         object
     }
 
@@ -105,6 +110,10 @@ impl Running {
         if 0 < self.misses.count {
             parts.push(self.misses.summary());
         }
+        parts.extend(self.refused.as_ref().map(|refused| match refused.is_store_full {
+            true => format!("the store is full, and has refused {}", pluralize(refused.count, "write")),
+            false => refused.to_string(),
+        }));
         parts.join("; ")
     }
 
@@ -112,6 +121,9 @@ impl Running {
     fn print_warnings(&self) {
         if self.replica.as_ref().is_some_and(|replica| replica.problem().is_some()) {
             notice(format!("warning: the replica does not protect the data; {} shows why", hint("replica status")));
+        }
+        if let Some(refused) = self.refused.as_ref().filter(|refused| refused.is_store_full) {
+            notice(format!("warning: {refused}"));
         }
         for missed in self.misses.details.iter().take(PROBLEMS_MAX) {
             notice(format!("warning: {}", describe_miss(missed)));
@@ -127,7 +139,8 @@ fn check(path: &Path, max_job_wait: Option<Duration>) -> Result<Running, String>
         let connection = connect(path, Duration::ZERO)?;
         // In this order, the metrics are of an owner that came no later than the one that says what it is.
         let (metrics, replica) = (MetricsSnapshot::from_connection(&connection)?, ReplicaStatus::of(&connection)?);
-        let running = Running { replica, misses: Misses::of(&connection, &metrics)? };
+        let (misses, refused) = (Misses::of(&connection, &metrics)?, refused_writes(&connection, &metrics)?);
+        let running = Running { replica, misses, refused };
         Ok::<_, thalweg::Error>((metrics, running, connection.owner_kind()?, connection))
     };
     let (metrics, running, kind, connection) =

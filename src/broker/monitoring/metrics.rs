@@ -168,6 +168,13 @@ impl MetricCollector {
         self.gauge("thalweg_store_bytes", "Bytes of record batches in all logs", stats.bytes as f64);
         let limit = stats.bytes_max.map(|bytes| (Vec::new(), bytes as f64)).into_iter().collect();
         self.add("thalweg_store_max_bytes", MetricKind::Gauge, &[], "`store.max.bytes`, if it is set", limit);
+        let (refused, is_full) = stats.refused_writes.as_ref().map_or((0, false), |it| (it.count, it.is_store_full));
+        self.counter("thalweg_store_refused_writes_total", "Writes that `store.max.bytes` has refused", refused);
+        self.gauge(
+            "thalweg_store_full",
+            "1 while the last refused write would still not fit",
+            u8::from(is_full).into(),
+        );
         let pinned = stats.pinned_bytes as f64;
         self.gauge("thalweg_store_pinned_bytes", "Bytes of deleted segments that readers still reference", pinned);
         self.gauge("thalweg_mapped_segments", "Number of memory-mapped segments", stats.mapped_segments as f64);

@@ -7,7 +7,7 @@ use crate::broker::{Broker, Engine, ReplicaStats};
 use crate::ipc::{wire_enum, wire_struct};
 use crate::schedule::ScheduleStats;
 use crate::sys::{SyncMethod, SyncStats};
-use crate::topic::{CompactionStats, FailedCompaction, MissedRecords};
+use crate::topic::{CompactionStats, FailedCompaction, MissedRecords, RefusedWrites};
 
 /// A snapshot of a broker's contents and resource usage. `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub struct BrokerStats {
     pub missed_record_count: u64,
     /// Those records by topic, group and cause, in that order. The list has the 1,000 combinations that occurred last.
     pub missed_records: Vec<MissedRecords>,
+    /// The writes that `store.max.bytes` has refused, or `None` if it has refused none since the broker was opened.
+    pub refused_writes: Option<RefusedWrites>,
 }
 
 // A further field needs a new call, because released clients decode exactly these.
@@ -73,8 +75,9 @@ wire_struct! {
     BrokerStats {
         topics, partitions, read_only_partitions, segments, bytes, appended_bytes, bytes_max, pinned_bytes, oldest_pin, mapped_segments,
         open_files, positions_above_log_end, compaction, schedule, sync_method, syncs, background_panics, replica;
-        missed_record_count, missed_records
+        missed_record_count, missed_records, refused_writes
     }
+    RefusedWrites { count, last_at, is_store_full, explanation }
     MissedRecords { topic, group, cause, count, last_at, last_partition, last_offsets }
     CompactionStats { runs, last_run, bytes_read, bytes_written, bytes_removed, records_removed, current, failed }
     FailedCompaction { partition, reason, uncleanable_bytes, tries }
@@ -117,6 +120,7 @@ impl Engine {
             replica: self.replica.get().map(|replica| replica.stats()),
             missed_record_count,
             missed_records,
+            refused_writes: self.topics.refused_writes(),
             ..BrokerStats::default()
         };
         let unreadable = self.topics.unreadable().len();
@@ -150,6 +154,9 @@ impl fmt::Display for BrokerStats {
         )?;
         if let Some(max) = self.bytes_max {
             write!(f, " of {max}")?;
+        }
+        if let Some(refused) = &self.refused_writes {
+            write!(f, ", {} writes refused", refused.count)?;
         }
         if !self.compaction.failed.is_empty() {
             write!(f, ", {} partitions that cannot be compacted", self.compaction.failed.len())?;

@@ -30,7 +30,7 @@ use crate::record::Record;
 use crate::schedule::{check_record_fits_topic, for_each_record};
 use crate::share::job_header;
 use crate::sync::Arc;
-use crate::topic::{PendingWrite, SpaceRequest, Topic, WriteKind};
+use crate::topic::{PendingWrite, Refusal, SpaceRequest, Topic, WriteKind};
 use crate::types::{Durability, Timestamp};
 
 /// A recurring job of a queue, from [`Queue::recurring_jobs`](crate::queue::Queue::recurring_jobs).
@@ -179,7 +179,7 @@ impl Tracker {
 
     /// Pushes the job of an entry now, durably and without changing its next occurrence.
     pub(crate) fn trigger_recurring(&self, name: &str) -> Result<JobId> {
-        self.admit_jobs(OCCURRENCES)?;
+        self.admit_jobs(OCCURRENCES).map_err(Refusal::report)?;
         let mut wakeups = Wakeups::default();
         let mut entries = self.recurring.lock();
         let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
@@ -260,7 +260,13 @@ impl Tracker {
     }
 
     /// Appends the jobs of an entry that are due, and advances its progress in memory.
-    fn push_due(&self, name: &str, entry: &mut Entry, has_space: &Result<()>, wakeups: &mut Wakeups) -> Result<()> {
+    fn push_due(
+        &self,
+        name: &str,
+        entry: &mut Entry,
+        has_space: &std::result::Result<(), Refusal<'_>>,
+        wakeups: &mut Wakeups,
+    ) -> Result<()> {
         let now = self.context.clock.now();
         entry.check_clock(now);
         let Some((first, calendar)) = overdue_run(entry, now).zip(entry.calendar.as_ref()) else {
@@ -282,7 +288,7 @@ impl Tracker {
             entry.advance_past(latest, is_missed);
             return Ok(());
         }
-        has_space.clone()?;
+        has_space.clone().map_err(Refusal::report)?;
         for (following, due) in occurrences.iter().rev().enumerate().rev() {
             let id = self.push_occurrence(entry, &occurrence_header(name, *due, following), *due, wakeups)?;
             entry.add_occurrence(*due, following == 0, id);

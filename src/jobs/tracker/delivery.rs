@@ -7,7 +7,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::store::record::Change;
 use crate::record::Record;
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, SharePartition};
-use crate::topic::{Patience, PendingWrite, SpaceRequest, WriteKind};
+use crate::topic::{Patience, PendingWrite, Refusal, SpaceRequest, WriteKind};
 use crate::types::Offset;
 
 /// A result of this size costs little more than the other state of a finished job.
@@ -80,7 +80,10 @@ impl Tracker {
         let stored = if needs_disk_space && !topics.disk_space_reserve().can_spare(len as u64) {
             Err(Error::new(ErrorKind::StorageFull))
         } else {
-            admitted.and_then(|()| topics.admit(request, Patience::None)).and_then(|()| commit(result))
+            admitted
+                .and_then(|()| topics.admit(request, Patience::None))
+                .map_err(Refusal::report)
+                .and_then(|()| commit(result))
         };
         let lacks_space = |error: &Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
         let refusal = match stored {

@@ -16,7 +16,7 @@ use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{NewEntry, ScheduleAck, check_record_fits_topic, encode_for_topic};
 use crate::share::{ATTEMPTS_HEADER, JobLocation, Priority, RecordProgress, parse_attempts};
 use crate::sync::{Arc, Ordering};
-use crate::topic::{Partition, Patience, PendingWrite, SpaceRequest, Topic, WriteKind};
+use crate::topic::{Partition, Patience, PendingWrite, Refusal, SpaceRequest, Topic, WriteKind};
 use crate::types::{Durability, Timestamp};
 
 /// The maximum length of the key of a unique or replaceable job, in bytes.
@@ -107,18 +107,16 @@ impl Tracker {
             Some(due_at) => self.push_scheduled(self.context.schedule.prepare(&record, None, due_at, stamp)?, key),
             None => self.push_now(topic, &record, now, key, stamp),
         };
-        let admitted = self.admit_jobs(SpaceRequest::new(WriteKind::New, size));
-        match admitted.and_then(|()| self.context.topics.retry_on_full_disk(attempt)) {
-            // A duplicate needs no space.
-            Err(error) if matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
-                let mut locked = self.lock();
-                match key.map(|key| locked.claim_key(key)) {
-                    Some(Ok(claim @ Claim::Held { .. })) => self.refuse(&locked, &claim),
-                    _ => Err(error),
-                }
-            }
-            result => result,
+        let Err(refusal) = self.admit_jobs(SpaceRequest::new(WriteKind::New, size)) else {
+            return self.context.topics.retry_on_full_disk(attempt);
+        };
+        // A duplicate needs no space.
+        let mut locked = self.lock();
+        if let Some(Ok(claim @ Claim::Held { .. })) = key.map(|key| locked.claim_key(key)) {
+            return self.refuse(&locked, &claim);
         }
+        drop(locked);
+        Err(refusal.report())
     }
 
     fn push_now(
@@ -201,7 +199,7 @@ impl Tracker {
     }
 
     /// Frees space if the disk is full, and has the store admit new jobs. It can wake tasks.
-    pub(in crate::jobs) fn admit_jobs(&self, request: SpaceRequest<'_>) -> Result<()> {
+    pub(in crate::jobs) fn admit_jobs(&self, request: SpaceRequest<'_>) -> std::result::Result<(), Refusal<'_>> {
         self.context.topics.make_room();
         self.context.topics.admit(request, Patience::Evict)
     }

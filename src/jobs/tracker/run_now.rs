@@ -85,11 +85,11 @@ impl Tracker {
 
     /// Each job that is sent frees its entry, so smaller groups can get through a store that is nearly full.
     fn send_as_space_allows(&self, jobs: &[EarlyJob]) -> Result<u64> {
-        match self.send_together(jobs) {
-            Err(error) if 1 < jobs.len() && matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
-                jobs.chunks(jobs.len().div_ceil(2)).map(|half| self.send_as_space_allows(half)).sum()
-            }
-            sent => sent,
+        let request = SpaceRequest::new(WriteKind::New, jobs.iter().map(|job| job.size as u64).sum());
+        match if jobs.is_empty() { Ok(()) } else { self.admit_jobs(request) } {
+            Ok(()) => self.send_together(jobs),
+            Err(refusal) if jobs.len() == 1 => Err(refusal.report()),
+            Err(_) => jobs.chunks(jobs.len().div_ceil(2)).map(|half| self.send_as_space_allows(half)).sum(),
         }
     }
 
@@ -153,7 +153,6 @@ impl Tracker {
             return Ok(());
         }
         let topics = jobs.iter().map(|job| self.topic_for(job.priority)).collect::<Result<Vec<_>>>()?;
-        self.admit_jobs(SpaceRequest::new(WriteKind::New, jobs.iter().map(|job| job.size as u64).sum()))?;
         // An entry that a power cut could still take would leave its id to another job.
         let ids = Vec::from_iter(jobs.iter().map(|job| self.id_of_entry(job.scheduled)));
         self.lock().unlock_and_sync_records_of(&ids)?;

@@ -10,7 +10,7 @@ use crate::record::{BatchHeader, BatchStamp, ProducerIdAndEpoch};
 use crate::schedule::{ScheduleAck, ScheduledId};
 use crate::sync::Arc;
 use crate::topic::{
-    AppendedBatch, Partition, Patience, PendingWrite, SpaceRequest, TopicDescription, WriteKind, is_internal,
+    AppendedBatch, Partition, Patience, PendingWrite, Refusal, SpaceRequest, TopicDescription, WriteKind, is_internal,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiter;
@@ -137,7 +137,7 @@ impl Produce {
         let ((durability, is_synced_here), id) = (self.required_durability(), self.transactional_id.as_deref());
         // The retry follows the validation, because a failed append has already changed the batch's header.
         partition.validate_and_append(&mut self.batch, id.is_some(), None, |batch| {
-            engine.topics.admit(SpaceRequest::for_batch(partition, batch), Patience::Evict)?;
+            engine.topics.admit(SpaceRequest::for_batch(partition, batch), Patience::Evict).map_err(Refusal::report)?;
             if let Some(id) = id {
                 engine.transactions.add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))?;
             }
@@ -159,7 +159,10 @@ impl ScheduleRecord {
             Some((id, write)) => ScheduleAck::new(id, write),
             None => {
                 check_is_not_internal(record.topic)?;
-                engine.topics.admit(SpaceRequest::new(WriteKind::New, record.payload_len() as u64), Patience::Evict)?;
+                engine
+                    .topics
+                    .admit(SpaceRequest::new(WriteKind::New, record.payload_len() as u64), Patience::Evict)
+                    .map_err(Refusal::report)?;
                 let schedule = || engine.jobs.schedule(&record, record.partition, self.at, Some(stamp));
                 engine.topics.retry_on_full_disk(schedule)?
             }

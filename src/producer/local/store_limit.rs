@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::producer_core::ProducerCore;
 use crate::broker::Engine;
 use crate::error::Result;
-use crate::topic::{Patience, SpaceRequest, WriteKind};
+use crate::topic::{Patience, Refusal, SpaceRequest, WriteKind};
 
 /// A record that the store has not admitted at once.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl UnadmittedRecord {
 
     /// Makes room for the record without waiting for other threads to free some. The caller must hold no lock.
     pub(in crate::producer) fn admit_without_waiting(&self, engine: &Engine) -> Result<()> {
-        engine.topics.admit(self.request(), Patience::Evict)
+        engine.topics.admit(self.request(), Patience::Evict).map_err(Refusal::report)
     }
 }
 
@@ -33,7 +33,10 @@ impl ProducerCore {
     pub(in crate::producer) fn admit_until(&self, deadline: Option<Instant>, request: SpaceRequest<'_>) -> Result<()> {
         self.write_batches_that_count_toward_store_limit();
         let patience = Patience::Wait { deadline, is_cancelled: &|| self.check_open().is_err() };
-        self.engine.topics.admit(request, patience).or_else(|refusal| self.check_open().and(Err(refusal)))
+        self.engine
+            .topics
+            .admit(request, patience)
+            .or_else(|refusal| self.check_open().and_then(|()| Err(refusal.report())))
     }
 
     /// Writes the deferred batches that take space in a full store, because only records in a log can be evicted or compacted.

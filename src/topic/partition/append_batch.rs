@@ -139,7 +139,9 @@ impl Partition {
     /// Has the store admit an encoded batch for this partition.
     pub(crate) fn admit(&self, batch: &[u8], patience: Patience<'_>) -> Result<()> {
         let Some(topics) = self.flusher.reclaimer.topics() else { return Ok(()) };
-        topics.admit(SpaceRequest::for_batch(self, batch), patience).map_err(|error| error.in_partition(self.name()))
+        topics
+            .admit(SpaceRequest::for_batch(self, batch), patience)
+            .map_err(|refusal| refusal.report().in_partition(self.name()))
     }
 
     /// Returns where a repeated request was stored, if it was.

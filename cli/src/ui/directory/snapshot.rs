@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use thalweg::admin::{GroupDescription, PossibleLoss, TopicDescription};
+use thalweg::admin::{GroupDescription, PossibleLoss, RefusedWrites, TopicDescription};
 use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
 
 use crate::misses::Misses;
 use crate::numbers::MetricsSnapshot;
+use crate::refusals::refused_writes;
 use crate::replica_status::ReplicaStatus;
 use crate::ui::http::{Refusal, Result};
 
@@ -29,6 +30,7 @@ pub(in crate::ui) struct Application {
     pub(in crate::ui) recovery: Vec<String>,
     pub(in crate::ui) replica: Option<ReplicaStatus>,
     pub(in crate::ui) misses: Misses,
+    pub(in crate::ui) refused: Option<RefusedWrites>,
 }
 
 /// How much of the directory a snapshot covers. Only the first ones of a large, closed directory are incomplete.
@@ -145,8 +147,8 @@ impl Snapshot {
         let recovery = summary_and_findings(&connection.recovery_report()?);
         let (process_id, replica) = (connection.owner_process_id().unwrap_or(0), ReplicaStatus::of(&connection)?);
         let metrics = MetricsSnapshot::from_connection(&connection)?;
-        let misses = Misses::of(&connection, &metrics)?;
-        let application = Application { process_id, connection, recovery, replica, misses };
+        let (misses, refused) = (Misses::of(&connection, &metrics)?, refused_writes(&connection, &metrics)?);
+        let application = Application { process_id, connection, recovery, replica, misses, refused };
         if !metrics.is_from_running_broker {
             return Ok(None); // the connection has moved on to a command
         }

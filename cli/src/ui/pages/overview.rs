@@ -45,6 +45,8 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         if snapshot.progress == Progress::Complete { bytes_text(snapshot.store_bytes) } else { PENDING.to_owned() };
     let failing = queues.iter().filter(|queue| 0 < queue.dead).count() as u64;
     let replica = snapshot.application.as_ref().and_then(|application| application.replica.as_ref());
+    let refused = snapshot.application.as_ref().and_then(|application| application.refused.as_ref());
+    let is_full = refused.is_some_and(|refused| refused.is_store_full);
     let body = html! {
         (heading(&[], "Overview", html! {}))
         @if snapshot.was_killed {
@@ -54,6 +56,12 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
             }
         }
         (problems(request))
+        @if let Some(refused) = refused {
+            section #refused.notice.error[is_full].warning[!is_full] {
+                strong { @if is_full { "The store is full" } @else { "The store was full" } }
+                p.wrap { (prose(&refused.to_string())) }
+            }
+        }
         (missed_records(snapshot, |_| true))
         @if let Some(problem) = replica.and_then(|replica| replica.problem()) {
             section.notice.error { strong { "The replica needs attention" } p.wrap { (prose(&problem)) } }
@@ -69,7 +77,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                 html! { span.bad[0 < dead] { (total(dead)) } },
                 if dead == 0 && is_complete && has_queues { "nothing to retry".to_owned() } else { in_queues(failing) },
             ))
-            (tile("Disk use", disk_use, disk_limit(request)))
+            (tile("Disk use", html! { span.bad[is_full] { (disk_use) } }, disk_limit(request)))
             @if let Some(replica) = replica {
                 (tile("Replica", html! { span.bad[replica.problem().is_some()] { (replica.0.state.name()) } }, replica.lag_text()))
             }
