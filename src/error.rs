@@ -148,6 +148,11 @@ impl Error {
         matches!(self.kind(), ErrorKind::UnknownTopicOrPartition { .. })
     }
 
+    /// Returns whether the disk or the store is full.
+    pub(crate) fn is_lack_of_space(&self) -> bool {
+        matches!(self.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. })
+    }
+
     pub(crate) fn is_corrupt_record(&self) -> bool {
         matches!(self.kind(), ErrorKind::CorruptRecord { .. })
     }

@@ -7,7 +7,7 @@ use crate::broker::Broker;
 use crate::error::{Error, Result};
 use crate::jobs::JobId;
 use crate::record::Record;
-use crate::share::{DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER};
+use crate::share::{DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER, LetterHandling};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
@@ -206,6 +206,9 @@ impl Broker {
     /// versions of a `replace` key, a newer one replaces an older one. Once a version has succeeded, the older ones count as
     /// conflicts, and stay until you [discard](Broker::discard) them. Letters that a release up to e2b94075 has written lack that protection.
     ///
+    /// In a [full store](crate::manual::retention#a-limit-for-all-topics), dead jobs can wait for their letters. The call includes them
+    /// as far as it can make room, and logs a warning if it cannot.
+    ///
     /// The original topic accepts the record even if its `max.message.bytes` has been lowered since. Other groups that
     /// read the topic also see the record again. Pass a different topic to avoid that.
     ///
@@ -217,7 +220,7 @@ impl Broker {
     /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let mut redrive = DeadLetterRedrive::new(self.engine(), to);
-        self.handle_dead_letters(group, &filter, &mut |letters| redrive.send(letters))?;
+        self.handle_dead_letters(group, LetterHandling::Redrive, &filter, &mut |letters| redrive.send(letters))?;
         redrive.finish()
     }
 
@@ -232,7 +235,7 @@ impl Broker {
     /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
-        self.handle_dead_letters(group, &filter, &mut |letters| {
+        self.handle_dead_letters(group, LetterHandling::Discard, &filter, &mut |letters| {
             count += letters.len();
             vec![true; letters.len()]
         })?;
@@ -244,6 +247,7 @@ impl Broker {
     fn handle_dead_letters(
         &self,
         group: &str,
+        handling: LetterHandling,
         filter: &dyn Fn(&DeadLetter) -> bool,
         handle: &mut dyn FnMut(Vec<DeadLetter>) -> Vec<bool>,
     ) -> Result<()> {
@@ -253,7 +257,7 @@ impl Broker {
         let mut select = |partition: &Partition, record: &Record<'_>| {
             DeadLetter::of_group(to_consumed_record(partition.name(), record), group).filter(filter)
         };
-        self.engine().share_groups.handle_dead_letters(&topic, &mut select, handle)
+        self.engine().share_groups.handle_dead_letters(&topic, handling, &mut select, handle)
     }
 
     fn if_share_group<'a>(&self, name: &'a str) -> Option<&'a str> {

@@ -55,6 +55,7 @@ mod wakeups;
 pub(crate) mod wire;
 
 pub use ack::ShareAck;
+pub(crate) use dead_letters::handled::LetterHandling;
 #[cfg(feature = "kafka")]
 pub(crate) use dead_letters::topic::get_or_create as get_or_create_dead_letter_topic;
 pub(crate) use dead_letters::topic::{

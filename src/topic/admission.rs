@@ -3,6 +3,19 @@
 //! [`Topics::admit`] checks the ceiling of a write, frees what was given up, applies `store.full.policy`, and checks the same ceiling
 //! again. The [kind](WriteKind) of the write determines that ceiling.
 //!
+//! # The bound
+//!
+//! The logs stay below 1.25 times the limit plus 2 MiB. Beyond the limit, that is the sum of:
+//!
+//! | part | share of the limit | constant |
+//! |---|---|---|
+//! | the highest fixed ceiling, which also holds the state of retries | 3/32 | 1 MiB |
+//! | tombstones | 1/16 | |
+//! | one step of moves and progress | 1/16 | 256 KiB |
+//! | finished jobs that are not worth a rewrite, and superseded state | 1/32 | 128 KiB |
+//!
+//! Each partition that is being written can add one batch, and [`NEARLY_EMPTY_BYTES_MAX`] if jobs write to it.
+//!
 //! # Invariants
 //!
 //! 1. The *counted bytes* are the batches of all logs, the journal, and the batches whose write a producer has deferred. At a close, the
@@ -27,12 +40,22 @@ use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::{Error, ErrorKind};
 use crate::log::{DiskUsage, SpaceReclaimUrgency};
-use crate::sync::Mutex;
+use crate::sync::{Arc, Mutex};
 
 const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
 
 /// A step has this many bytes more than a sixteenth of the limit, because freeing space costs about ten syncs.
 const STEP_EXTRA_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
+
+/// The constant parts of the reserves of dead letters and of follow-up writes. They let a small store hold a usual outage.
+const DEAD_LETTER_EXTRA_BYTES: Cap<u64> = Cap::new(768 << 10, 1536);
+const FOLLOW_UP_EXTRA_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
+
+/// A target of at most this size accepts what jobs write, so that others cannot hold it up by using all of a reserve.
+const NEARLY_EMPTY_BYTES_MAX: Cap<u64> = Cap::new(32 << 10, 512);
+
+/// A partition may always have this much state of retries and failure reasons.
+const SMALL_JOB_STATE_BYTES_MAX: u64 = 64 << 10;
 
 /// How often a writer that waits for space tries to free some.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,10 +69,20 @@ pub(crate) enum WriteKind {
     Result,
     /// Tombstones and their markers. They may add a sixteenth of the limit to a full store, however full it is.
     Tombstone,
+    /// What a dead letter adds to its job. It may exceed the limit by a sixteenth. No worker frees it, so it leaves room for follow-ups.
+    DeadLetter,
+    /// What a handler writes, such as the next job. It may exceed the limit by three 32nds. It is no move, because the handler may fail.
+    FollowUp,
     /// The copy of a record whose original can then be freed, such as a due or a redriven one.
     Move,
     /// The state of groups and jobs. It is written under locks, so it is admitted before the next job starts, and once a second.
     Progress,
+}
+
+impl WriteKind {
+    fn is_caused_by_job(self) -> bool {
+        matches!(self, WriteKind::DeadLetter | WriteKind::FollowUp)
+    }
 }
 
 /// What a call may do if its write does not fit. The released calls differ in this.
@@ -87,13 +120,15 @@ pub(crate) struct SpaceRequest<'a> {
     kind: WriteKind,
     bytes: u64,
     overhead: &'a dyn Overhead,
+    /// The partitions of which the write goes to one. It is empty if that is unknown.
+    target: &'a [Arc<Partition>],
 }
 
 impl<'a> SpaceRequest<'a> {
     pub(crate) const PROGRESS: SpaceRequest<'static> = SpaceRequest::new(WriteKind::Progress, 0);
 
     pub(crate) const fn new(kind: WriteKind, bytes: u64) -> Self {
-        SpaceRequest { kind, bytes, overhead: &0_u64 }
+        SpaceRequest { kind, bytes, overhead: &0_u64, target: &[] }
     }
 
     /// Describes the append of an encoded batch of the application.
@@ -105,6 +140,15 @@ impl<'a> SpaceRequest<'a> {
 
     pub(crate) fn with_overhead(self, overhead: &'a dyn Overhead) -> Self {
         SpaceRequest { overhead, ..self }
+    }
+
+    pub(crate) fn with_target(self, target: &'a [Arc<Partition>]) -> Self {
+        SpaceRequest { target, ..self }
+    }
+
+    fn has_nearly_empty_target(&self) -> bool {
+        let sizes = self.target.iter().map(|partition| partition.size().unwrap_or(0));
+        !self.target.is_empty() && sizes.sum::<u64>() + self.overhead.bytes() <= NEARLY_EMPTY_BYTES_MAX.get()
     }
 
     /// Returns the size that the store would have after the write.
@@ -180,6 +224,10 @@ impl Reserves {
             WriteKind::New => limit,
             WriteKind::Result => limit.saturating_add(tombstone_reserve_bytes(limit) - limit / 32),
             WriteKind::Tombstone => self.tombstone_level.max(limit.saturating_add(tombstone_reserve_bytes(limit))),
+            WriteKind::DeadLetter => limit.saturating_add(limit / 16 + DEAD_LETTER_EXTRA_BYTES.get()),
+            WriteKind::FollowUp => {
+                self.ceiling(WriteKind::DeadLetter, limit).saturating_add(limit / 32 + FOLLOW_UP_EXTRA_BYTES.get())
+            }
             WriteKind::Move | WriteKind::Progress => self.settled_level.max(limit).saturating_add(step_bytes(limit)),
         };
         debug_assert!(limit <= ceiling);
@@ -235,6 +283,17 @@ impl Topics {
         self.ceiling(WriteKind::Move).saturating_sub(self.disk_usage().counted_bytes())
     }
 
+    /// Returns whether a share-partition may keep `bytes` of state about jobs that have failed. A snapshot writes them a second time.
+    #[inline]
+    pub(crate) fn has_room_for_job_state(&self, bytes: impl FnOnce() -> u64) -> bool {
+        let Some(limit) = self.disk_usage().limit_bytes() else { return true };
+        let bytes = bytes();
+        bytes <= SMALL_JOB_STATE_BYTES_MAX
+            || self.with_reserves(limit, |reserves| {
+                reserves.settled_level.max(limit).saturating_add(bytes) <= reserves.ceiling(WriteKind::FollowUp, limit)
+            })
+    }
+
     /// Returns whether a full store evicts records.
     pub(crate) fn drops_oldest(&self) -> bool {
         self.admission.policy == StoreFullPolicy::DropOldest
@@ -243,12 +302,13 @@ impl Topics {
     #[cold]
     fn fits_above(&self, limit: u64, request: SpaceRequest<'_>) -> bool {
         let total = request.total_bytes(self.disk_usage());
-        self.with_reserves(limit, |reserves| {
+        let fits = self.with_reserves(limit, |reserves| {
             if request.kind == WriteKind::Tombstone {
                 reserves.charge_tombstones(request.bytes, total, limit);
             }
             total <= reserves.ceiling(request.kind, limit)
-        })
+        });
+        fits || request.kind.is_caused_by_job() && request.has_nearly_empty_target()
     }
 
     #[cold]
@@ -267,8 +327,10 @@ impl Topics {
             Patience::Wait { deadline, .. } => deadline.or_else(|| clock.instant().checked_add(COMPACTION_WAIT)),
         };
         let goal = || self.goal_of(request);
+        let is_critical = request.kind.is_caused_by_job();
+        let urgency = if is_critical { SpaceReclaimUrgency::Critical } else { SpaceReclaimUrgency::Full };
         let fits_after_freeing = || {
-            self.reclaim_for_writer(goal(), SpaceReclaimUrgency::Full, compaction_deadline);
+            self.reclaim_for_writer(goal(), urgency, compaction_deadline);
             self.try_admit(request)
         };
         if fits_after_freeing() {

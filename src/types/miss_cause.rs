@@ -22,7 +22,7 @@ pub enum MissCause {
     DeliveryLimit,
     /// They were scheduled records or delayed jobs, and their topic has rejected them when they were due.
     RejectedWhenDue,
-    /// They were dead jobs, and a purge has removed them while a full disk prevented their dead letters.
+    /// They were dead jobs, and a purge has removed them while a full disk or store prevented their dead letters.
     PurgeOnFullDisk,
     /// Their batch is corrupt.
     Corruption,
@@ -115,8 +115,8 @@ impl MissCause {
                  them again"
             }
             MissCause::PurgeOnFullDisk => {
-                "a purge has removed dead jobs whose letters did not fit on the disk; free some space before a purge to \
-                 keep such letters"
+                "a purge has removed dead jobs whose letters did not fit on the disk or in the store; free some space \
+                 before a purge to keep such letters"
             }
             MissCause::ResultWithoutSpace => {
                 "the jobs have succeeded, but there was no space for their results; free some space, shorten the queue's \

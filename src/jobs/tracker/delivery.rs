@@ -85,9 +85,8 @@ impl Tracker {
                 .map_err(Refusal::report)
                 .and_then(|()| commit(result))
         };
-        let lacks_space = |error: &Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
         let refusal = match stored {
-            Err(error) if result.is_some() && lacks_space(&error) => commit(None).map(|()| Some(error)),
+            Err(error) if result.is_some() && error.is_lack_of_space() => commit(None).map(|()| Some(error)),
             stored => stored.map(|()| None),
         }?;
         Ok((self.context.store.pending_write()?, refusal))

@@ -8,7 +8,7 @@ use super::maintenance::RETRY_DELAY;
 use super::relocation::location_in;
 use crate::cap::Cap;
 use crate::client_types::{OwnedRecord, ProducerRecord};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::jobs::headers::ID_HEADER;
 use crate::jobs::id::JobId;
 use crate::jobs::view::QueueView;

@@ -18,11 +18,11 @@ use crate::kafka::topic_fit::{QueueTopicRole, TopicLimits};
 use crate::queue::{DeadLetter, PartitionId, to_consumed_record};
 use crate::record::{BatchBuilder, Record};
 use crate::share::{
-    DEAD_LETTER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
+    DEAD_LETTER_PREFIX, LetterHandling, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
     get_or_create_dead_letter_topic,
 };
 use crate::sync::Arc;
-use crate::topic::{Partition, Topic};
+use crate::topic::{Partition, Patience, Refusal, SpaceRequest, Topic, WriteKind};
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 const LETTERS_PER_CHECKPOINT: u64 = 1000;
@@ -196,6 +196,8 @@ impl<'a> LetterMover<'a> {
             let has_key = letter.key.is_some();
             let batch =
                 finish_dead_letter_or_redriven_record(&self.engine.topics, partition, &mut batch, has_key, true)?;
+            let request = SpaceRequest::new(WriteKind::DeadLetter, batch.len() as u64);
+            self.engine.topics.admit(request, Patience::Evict).map_err(Refusal::report)?;
             append_dead_letter_or_redriven_record(partition, batch)?;
             self.unsynced_count += 1;
         }
@@ -242,9 +244,12 @@ impl<'a> LetterMover<'a> {
             let is_handled = *starts.get(&position.0)? <= position.1 && !open_letters.contains(&position);
             is_handled.then_some(())
         };
-        self.engine
-            .share_groups
-            .handle_dead_letters(self.topic.name(), &mut select, &mut |letters| vec![true; letters.len()])
+        self.engine.share_groups.handle_dead_letters(
+            self.topic.name(),
+            LetterHandling::Discard,
+            &mut select,
+            &mut |letters| vec![true; letters.len()],
+        )
     }
 }
 

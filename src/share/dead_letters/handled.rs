@@ -4,10 +4,12 @@
 //! finished jobs. Dead letters are read without being acquired: any number of them can be skipped, and skipping writes
 //! nothing.
 
+use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
 use super::topic::redrive_tracking_group_id;
+use super::waiting::WaitingLetters;
 use super::writer::{DeadLetterWriterGuard, HEADER_PREFIX};
 use crate::cap::Cap;
 use crate::collections::SharedSort;
@@ -20,11 +22,18 @@ use crate::share::partition::SharePartition;
 use crate::share::queue::Priority;
 use crate::share::state::record::{RecordState, StateRange, Update};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition};
+use crate::topic::{FetchOptions, Partition, Patience, SpaceRequest, WriteKind};
 use crate::types::Offset;
 
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
 const DEAD_LETTERS_HANDLED_PER_SYNC: Cap<usize> = Cap::new(500, 2);
+
+/// What becomes of the dead letters that a call selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LetterHandling {
+    Redrive,
+    Discard,
+}
 
 impl ShareGroups {
     /// Returns a function that takes an offset in the dead-letter `partition`, and finds the first dead letter at or
@@ -45,7 +54,8 @@ impl ShareGroups {
         Ok(move |from| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from)))
     }
 
-    /// Handles, in batches, the dead letters that `topic` contains when the call starts.
+    /// Handles, in batches, the dead letters that `topic` contains when the call starts, and those that then wait for room in the store.
+    /// A redrive leaves the rest of those once the store has no room for what it adds.
     ///
     /// `select` runs without a lock and picks dead letters. `handle` returns for each one whether it is finished, and
     /// must have made its effect durable. The progress is durable on return. Concurrent calls never handle the same
@@ -57,11 +67,14 @@ impl ShareGroups {
     pub(crate) fn handle_dead_letters<T>(
         &self,
         topic: &str,
+        handling: LetterHandling,
         select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
         handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
         let letters = self.context.topics.get(topic)?;
-        let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
+        let waiting = WaitingLetters::of(self, topic); // first, so that a letter which is being written is in one of the two
+        let ends = || Vec::from_iter(letters.partitions().iter().map(|partition| partition.high_watermark()));
+        let mut offsets = Vec::from_iter(ends().into_iter().map(|end| end.map(|end| 0..end)));
         let config = ShareConsumerConfig::new()
             .group_id(redrive_tracking_group_id(topic))
             .errors_deadletterqueue_topic_name("")
@@ -71,14 +84,41 @@ impl ShareGroups {
         let member = self.join(&config)?; // the group cannot be reset or deleted until this is dropped
         member.subscribe(&[topic])?;
         let group = self.existing_group(config.get_group_id())?;
-        let mut outcome = Ok(());
-        for (partition, end) in letters.partitions().iter().zip(ends) {
-            let Some(share) = group.find(partition) else { continue }; // the topic was deleted
-            outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, select, handle)));
-            // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
-            outcome = outcome.and(share.sync_state()).and(partition.availability().loaded().map(drop));
+        let (mut outcome, mut is_first_pass, mut has_unwritten) = (Ok(()), true, !waiting.is_empty());
+        loop {
+            let mut select = |partition: &Partition, letter: &Record<'_>| {
+                if is_first_pass || waiting.contains(letter) { select(partition, letter) } else { None }
+            };
+            for (partition, offsets) in letters.partitions().iter().zip(&offsets) {
+                let Some(share) = group.find(partition) else { continue }; // the topic was deleted
+                outcome =
+                    outcome.and(offsets.clone().and_then(|it| share.handle_dead_letters(it, &mut select, handle)));
+                // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
+                outcome = outcome.and(share.sync_state()).and(partition.availability().loaded().map(drop));
+            }
+            if !has_unwritten || handling == LetterHandling::Redrive && !self.has_room_to_redrive(topic) {
+                return outcome;
+            }
+            has_unwritten = waiting.write();
+            let following = |(seen, end): (Result<Range<Offset>>, Result<Offset>)| Ok(seen?.end..end?);
+            offsets = offsets.into_iter().zip(ends()).map(following).collect();
+            if offsets.iter().flatten().all(Range::is_empty) {
+                return outcome;
+            }
+            is_first_pass = false;
         }
-        outcome
+    }
+
+    /// Returns whether the store has room for what a redriven job adds to the one that has waited for its letter.
+    fn has_room_to_redrive(&self, topic: &str) -> bool {
+        let admitted = self.context.topics.admit(SpaceRequest::new(WriteKind::DeadLetter, 0), Patience::Evict);
+        if admitted.is_err() {
+            tracing::warn!(
+                "the store is full, so the redrive of {topic} leaves out the dead jobs that have no letter yet; repeat it \
+                 once workers have made room"
+            );
+        }
+        admitted.is_ok()
     }
 
     /// Discards the dead letters of a deleted queue. This happens only when the queue's name is about to be reused,
@@ -115,7 +155,9 @@ impl ShareGroups {
             // Check `is_deleted` again for each dead letter, because another thread may recreate the queue meanwhile.
             let mut select =
                 |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
-            match self.handle_dead_letters(&name, &mut select, &mut |letters| vec![true; letters.len()]) {
+            match self.handle_dead_letters(&name, LetterHandling::Discard, &mut select, &mut |letters| {
+                vec![true; letters.len()]
+            }) {
                 Err(error) if error.is_corrupt_record() => {
                     tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
                 }
@@ -133,11 +175,11 @@ impl SharePartition {
 
     fn handle_dead_letters<T>(
         &self,
-        end: Offset,
+        Range { start, end }: Range<Offset>,
         select: &mut dyn FnMut(&Partition, &Record<'_>) -> Option<T>,
         handle: &mut dyn FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
-        let (mut next, mut outcome) = (0, Ok(()));
+        let (mut next, mut outcome) = (start, Ok(()));
         loop {
             next = self.next_unfinished_offset(next.max(self.partition.log_start()?));
             if end <= next {

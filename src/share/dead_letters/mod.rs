@@ -3,10 +3,12 @@
 //! - [`writer`] appends them to the group's dead-letter topic.
 //! - [`topic`] creates and configures those topics.
 //! - [`handled`] tracks which dead letters were redriven or discarded.
+//! - [`waiting`] lets a redrive or a discard reach the records whose letters a full store has refused.
 //!
 //! A record is archived only after its dead letter is durable, so a crash can duplicate a dead letter but cannot
 //! lose one.
 
-mod handled;
+pub(super) mod handled;
 pub(super) mod topic;
+mod waiting;
 pub(super) mod writer;

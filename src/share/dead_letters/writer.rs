@@ -1,10 +1,13 @@
 //! Writing of rejected and exhausted records to the group's dead-letter topic.
 //!
+//! A letter is larger than its record, so a full store can refuse it. The record then waits until there is room.
+//!
 //! A record is archived only after its dead letter is durable. If a dead letter cannot be written, the group keeps the
 //! record, retries later, and continues to deliver other records. A dead letter can be duplicated if its sync fails, or
 //! if the process ends before the archival is stored. While the broker stays open, a failure to append the next dead
 //! letter, or to write the group's state, does not cause an earlier one to be written again.
 
+use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::share::partition::{SharePartition, SharePartitionState, micros};
 use crate::share::queue::{DeadJob, DeathRecord};
 use crate::share::settings::rules::GroupRules;
 use crate::sync::{Arc, RankedGuard};
-use crate::topic::{FetchOptions, Partition, Topic};
+use crate::topic::{FetchOptions, Partition, Patience, Refusal, SpaceRequest, Topic, WriteKind};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 use crate::wait::contain_panic;
 
@@ -37,6 +40,9 @@ const DEAD_LETTERS_PER_SYNC: Cap<usize> = Cap::new(100, 2);
 
 /// Delay before a failed dead-letter write is retried.
 const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// About how many bytes the headers of a letter and the outcome of its job take, apart from the reason that both have.
+const DEAD_LETTER_OVERHEAD_BYTES: u64 = 512;
 
 /// A record that was rejected or has reached the delivery limit.
 struct FailedRecord {
@@ -110,14 +116,18 @@ impl SharePartition {
                         tracing::warn!(group, %partition, "cannot write a dead letter; it will be retried: {error}");
                     }
                     state.dead_letter_failure = Some((error, self.now() + micros(DEAD_LETTER_RETRY_DELAY)));
+                    // The jobs behind these records could otherwise not free the space that the letters wait for.
+                    if state.do_letters_wait_for_room() && state.in_flight.pass_on_turns_of_dead() {
+                        self.wake_members_soon(&mut state);
+                    }
                     return Ok(());
                 }
             }
         }
     }
 
-    /// Locks the state once no record below `end` waits for its dead letter, or once a full disk prevents that letter.
-    /// In that case it also returns the cause, so that a purge can free a full disk. It fails if anything else prevents the letter.
+    /// Locks the state once no record below `end` waits for its dead letter, or once a lack of space prevents that letter.
+    /// In that case it also returns the cause, so that a purge can free a full disk or store. It fails if anything else prevents the letter.
     pub(in crate::share) fn lock_state_after_dead_letters(
         &self,
         end: Offset,
@@ -126,7 +136,8 @@ impl SharePartition {
             let (written, can_write) = (self.write_dead_letters(), self.group.rules().is_some());
             let mut state = self.lock_state_if_open()?;
             let is_pending = state.in_flight.offsets_to_archive().next().is_some_and(|(first, ..)| first < end);
-            let is_archiving = 0 < state.in_flight.archiving_count(); // also between a letter and the state change
+            // This also holds between a letter and the state change.
+            let is_archiving = state.in_flight.archiving_offset_runs().next().is_some_and(|(first, ..)| first < end);
             if is_archiving && state.dead_letter_thread.is_some_and(|writer| writer != thread::current().id()) {
                 self.dead_letter_writer_idle.wait(&mut state.guard); // it may succeed where the last attempt has failed
                 state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
@@ -144,7 +155,7 @@ impl SharePartition {
                     "cannot purge a queue from a task that the writer of its dead letters has woken; use another thread",
                 ));
             } else if let Some(error) = written.err().or_else(|| Some(state.dead_letter_failure.clone()?.0)) {
-                return if *error.kind() == ErrorKind::StorageFull { Ok((state, Some(error))) } else { Err(error) };
+                return if error.is_lack_of_space() { Ok((state, Some(error))) } else { Err(error) };
             }
         }
     }
@@ -172,6 +183,10 @@ impl SharePartition {
             Err(error) => return (0, Err(error)),
         };
         let (mut reader, mut deaths) = (BufferedRecordReader::default(), Vec::new());
+        let letters = match target.as_ref().map_or(Ok(letters), |it| self.admit_letters(&mut reader, it, letters)) {
+            Ok(admitted) => admitted,
+            Err(error) => return (0, Err(error)),
+        };
         let recorded = letters.iter().try_for_each(|failed| {
             let Some(records) = self.read_failed_record(&mut reader, failed)? else {
                 deaths.push(DeathRecord::default());
@@ -198,6 +213,49 @@ impl SharePartition {
             Ok(()) => (count, appended.and(recorded)),
             failed => (0, failed),
         }
+    }
+
+    /// Returns the leading `letters` that the store admits. It makes room only for the first, so that it frees earlier records meanwhile.
+    fn admit_letters<'a>(
+        &self,
+        reader: &mut BufferedRecordReader,
+        target: &Arc<Partition>,
+        letters: &'a [FailedRecord],
+    ) -> Result<&'a [FailedRecord]> {
+        let topics = &self.group.context.topics;
+        if topics.disk_usage().limit_bytes().is_none() {
+            return Ok(letters);
+        }
+        let mut earlier_bytes = 0;
+        for (index, failed) in letters.iter().enumerate() {
+            let added_bytes = DEAD_LETTER_OVERHEAD_BYTES + 2 * failed.reason.len() as u64;
+            let request = SpaceRequest::new(WriteKind::DeadLetter, added_bytes);
+            let request = request.with_overhead(&earlier_bytes).with_target(std::slice::from_ref(target));
+            if index == 0 {
+                topics.admit(request, Patience::Evict).map_err(Refusal::report)?;
+            } else if !topics.try_admit(request) {
+                return Ok(&letters[..index]);
+            }
+            // The append reports a record that cannot be read.
+            let records = self.read_failed_record(reader, failed).ok().flatten();
+            earlier_bytes += added_bytes + records.iter().flatten().map(|record| record.size() as u64).sum::<u64>();
+        }
+        Ok(letters)
+    }
+
+    /// Returns the records that wait for their letters in `topic`, if the store has a limit that can keep them waiting.
+    pub(in crate::share) fn offsets_waiting_for_letters_in(&self, topic: &str) -> Vec<Range<Offset>> {
+        let is_target = self.group.rules().is_some_and(|rules| rules.dead_letter_topic.as_deref() == Some(topic));
+        if !is_target || self.group.context.topics.disk_usage().limit_bytes().is_none() {
+            return Vec::new();
+        }
+        self.state.lock().in_flight.archiving_offset_runs().map(|(first, last, _)| first..last + 1).collect()
+    }
+
+    /// Writes the letters of the records below `end` as far as they fit, without waiting for the next retry. Returns whether all fit.
+    pub(in crate::share) fn write_waiting_letters(&self, end: Offset) -> Result<bool> {
+        self.state.lock().dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
+        self.lock_state_after_dead_letters(end).map(|(_, obstacle)| obstacle.is_none())
     }
 
     /// Reads one record. The result is empty if it is corrupt, and `None` if it no longer exists.

@@ -60,6 +60,9 @@ impl DeliveryTime {
 /// to 64 bytes each. If `share.partition.max.waiting.records` is larger, it is the limit instead.
 const MAX_KEY_BLOCKED_OFFSET_RUNS: usize = 2_000_000;
 
+/// The size of a range with a due time in the state log.
+const STORED_RETRY_BYTES: u64 = 32;
+
 /// The delivery state of the records of one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlightRecords {
@@ -184,6 +187,12 @@ impl InFlightRecords {
         limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS) <= self.key_ordering.blocked_offset_run_count()
     }
 
+    /// Returns about how many bytes a snapshot needs for the retries and for the failure reasons.
+    pub(super) fn stored_retry_and_reason_bytes(&self) -> (u64, u64) {
+        let retries = self.delayed.runs().run_count() + self.due_retries_and_unblocked.runs().run_count();
+        (retries as u64 * STORED_RETRY_BYTES, self.annotations.stored_reason_bytes())
+    }
+
     /// Returns the number of acquired records.
     pub(super) fn acquired_count(&self) -> i64 {
         self.acquired.offset_count()
@@ -276,6 +285,15 @@ impl InFlightRecords {
     /// an order. Returns whether that has unblocked any.
     fn let_same_key_overtake(&mut self, first: Offset, last: Offset) -> bool {
         !self.key_ordering.retries_keep_their_turn() && self.unblock_keys(first, last)
+    }
+
+    /// Passes the turns of the records that wait for their dead letters on to later ones. Returns whether that has unblocked any.
+    pub(super) fn pass_on_turns_of_dead(&mut self) -> bool {
+        if self.key_ordering.has_no_unfinished_records() {
+            return false;
+        }
+        let runs = Vec::from_iter(self.archiving_offset_runs());
+        runs.into_iter().fold(false, |has_unblocked, (first, last, _)| self.unblock_keys(first, last) || has_unblocked)
     }
 
     /// Passes on the turn of a record that was deferred for another job, which may be a retry that is blocked behind it. Returns

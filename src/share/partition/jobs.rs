@@ -206,14 +206,11 @@ impl SharePartition {
     }
 
     /// Stops deliveries until the guard is dropped, and writes the dead letters of the records below `end` if that is possible. Fails
-    /// if anything but a full disk prevents them.
+    /// if anything but a lack of space prevents them.
     pub(crate) fn begin_purge(&self, end: Offset) -> Result<PurgeGuard<'_>> {
-        let mut state = self.state.lock();
-        state.purges += 1;
-        state.dead_letter_failure.iter_mut().for_each(|(_, retry_at)| *retry_at = 0);
-        drop(state);
+        self.state.lock().purges += 1;
         let guard = PurgeGuard(self);
-        self.lock_state_after_dead_letters(end).map(drop).map(|()| guard)
+        self.write_waiting_letters(end).map(|_| guard)
     }
 
     /// Implements [`ShareGroups::skip_records`](crate::share::ShareGroups::skip_records).

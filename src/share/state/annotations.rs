@@ -16,6 +16,9 @@ const MAX_FAILURE_REASON_BYTES: usize = 4096;
 const FULL_LENGTH_REASON_BYTES_MAX: usize = 256 << 20;
 const TRUNCATED_FAILURE_REASON_BYTES: usize = 200;
 
+/// The reason that is stored in place of one for which the store has no room.
+const OMITTED_REASON: &str = "the reason is only in the log, because store.max.bytes left no room for it";
+
 /// Shortens `reason` to at most `len_max` bytes, which must be at least 8. It omits the middle, because the start says what has
 /// failed, and the end of a chain of errors is the root cause.
 pub(crate) fn shorten_failure_reason(reason: &str, len_max: usize) -> Cow<'_, str> {
@@ -110,6 +113,20 @@ impl AnnotationMap {
         if first != last || self.reasons.within(first..first + 1).next().is_none_or(|old| *old.text != *reason) {
             self.add(Annotation { first, last, kind: AnnotationKind::Reason(reason.into()) });
         }
+    }
+
+    /// Records a failure in hardly any space. It keeps only a reason that recent failures had too, and joins equal neighbours.
+    pub(in crate::share) fn set_failure_reason_without_room(&mut self, first: Offset, last: Offset, reason: &str) {
+        let reason = shorten_failure_reason(reason, MAX_FAILURE_REASON_BYTES);
+        let text: Arc<str> = if self.reasons.is_recent(&reason) { reason.into() } else { OMITTED_REASON.into() };
+        let equal_at = |offset| self.reasons.at(offset).filter(|other| other.text == text);
+        let first = equal_at(first - 1).map_or(first, |before| before.first);
+        let last = equal_at(last + 1).map_or(last, |after| after.last);
+        self.add(Annotation { first, last, kind: AnnotationKind::Reason(text) });
+    }
+
+    pub(in crate::share) fn stored_reason_bytes(&self) -> u64 {
+        self.reasons.size().stored_bytes as u64
     }
 
     /// Exempts the interrupted delivery number `delivery` from the delivery limit.

@@ -114,6 +114,18 @@ impl ReasonTable {
         })
     }
 
+    /// Returns the reason of the record at `offset`, with all records that share its entry.
+    pub(super) fn at(&self, offset: Offset) -> Option<Reason> {
+        let (_, block) = self.blocks.range(..=offset).next_back()?;
+        let (_, entry) = block.entries().find(|(_, entry)| (entry.first..=entry.last).contains(&offset))?;
+        Some(Reason { first: entry.first, last: entry.last, text: block.text_of(entry)? })
+    }
+
+    /// Returns whether `text` is one of the last distinct reasons.
+    pub(super) fn is_recent(&self, text: &str) -> bool {
+        self.recent.0.iter().any(|other| **other == *text)
+    }
+
     /// Returns the same as [`within`](Self::within) without decoding it.
     pub(super) fn blocks_within(&self, Range { start, end }: Range<Offset>) -> Vec<ReasonBlock> {
         let clipped = self.blocks_from(start).take_while(|(key, _)| start.max(**key) < end).map(|(key, block)| {
