@@ -19,6 +19,7 @@ use crate::queue::calls::*;
 use crate::queue::{LentJobs, WorkerProcesses};
 use crate::sync::Arc;
 use crate::sys::PeerRights;
+use crate::topic::HandlerScope;
 
 /// A call that may block for long, with its encoded result.
 pub(super) type BlockingCall = Box<dyn FnOnce(&Broker) -> Result<Vec<u8>> + Send>;
@@ -55,6 +56,11 @@ pub(super) struct RequestContext<'a> {
 }
 
 impl RequestContext<'_> {
+    /// Runs an append. While the client has jobs, any of its writes may come from their handlers.
+    fn append(&self, serve: impl FnOnce() -> Result<PendingAppend>) -> Handling {
+        Handling::Append(if self.jobs.is_empty() { serve() } else { HandlerScope::default().enter(serve) })
+    }
+
     /// Runs a step of a backup if the peer may ask for one. A backup writes outside the data directory, with the rights of this
     /// process.
     fn for_backup<T: Wire>(
@@ -122,8 +128,8 @@ requests! { |call, session, engine|
 
     DescribeTopic => respond(call.run(engine)),
     WatchTopics => task(call.serve(Arc::clone(engine))),
-    Produce => Handling::Append(call.serve(engine, session.is_repeated)),
-    ScheduleRecord => Handling::Append(call.serve(engine, session.is_repeated)),
+    Produce => session.append(|| call.serve(engine, session.is_repeated)),
+    ScheduleRecord => session.append(|| call.serve(engine, session.is_repeated)),
     InitTransactions => blocking(call),
     EndTransaction => blocking(call),
     AbandonTransaction => respond(call.run(engine)),
@@ -134,7 +140,7 @@ requests! { |call, session, engine|
 
     OpenQueue => blocking(call),
     ChangeQueueTopics => blocking(call),
-    PushJob => Handling::Append(call.serve(engine, session.is_repeated)),
+    PushJob => session.append(|| call.serve(engine, session.is_repeated)),
     GetJobStatus => respond(call.run(engine)),
     AwaitJob => task(call.serve(engine)),
     CancelJob => blocking(call),

@@ -11,7 +11,7 @@ use super::tracker::Tracker;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::topic::{DeferrableAppend, PendingWrite};
+use crate::topic::{DeferrableAppend, HandlerScope, PendingWrite};
 use crate::wait::{Completion, CompletionFuture, Reply, ResultSource, Waiter};
 
 /// The result of a push. It prints as the job's id, and the calls that take an id also accept it.
@@ -124,10 +124,11 @@ impl PushAck {
     ///
     /// The errors that [`push`](crate::queue::JobBuilder::push) lists.
     pub fn wait(self) -> Result<Pushed> {
-        match self.state_for_caller() {
-            PushState::Local(append) => append.appended()?.wait(),
+        let result = match self.state_for_caller() {
+            PushState::Local(append) => append.appended().and_then(|pending| pending.wait()),
             PushState::Reply(reply) => reply.wait(),
-        }
+        };
+        result.inspect_err(HandlerScope::note_error)
     }
 
     /// Blocks like [`wait`](PushAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -139,12 +140,14 @@ impl PushAck {
     /// The errors of [`wait`](PushAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Pushed> {
         let result = self.state_for_caller().wait_timeout(timeout);
-        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout)))
+        result
+            .unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout)))
+            .inspect_err(HandlerScope::note_error)
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<Pushed>> {
-        self.state_for_caller().try_get()
+        Some(self.state_for_caller().try_get()?.inspect_err(HandlerScope::note_error))
     }
 
     /// Discards the acknowledgement, after completing a [deferred](crate::queue::JobBuilder::push) append.
@@ -163,7 +166,7 @@ impl Future for PushAck {
         {
             return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
         }
-        Pin::new(&mut self.state).poll(context)
+        Pin::new(&mut self.state).poll(context).map(|result| result.inspect_err(HandlerScope::note_error))
     }
 }
 

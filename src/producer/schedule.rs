@@ -87,7 +87,7 @@ impl ProducerCore {
         let is_chosen_now = must_choose_partition_when_scheduling(record, &self.config);
         let choose = || choose_partition(record, &self.config, &queues.sticky, queues.partition_count());
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
-        let request = SpaceRequest::new(WriteKind::New, size);
+        let request = SpaceRequest::new(WriteKind::of_new_data(), size);
         if !self.engine.topics.try_admit(request) {
             self.admit_until(self.max_block_deadline(), request)?;
         }

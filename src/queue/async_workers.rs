@@ -18,6 +18,7 @@ use super::signal::StopCause;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::TIMEOUT_REASON;
 use crate::sync::{Arc, Mutex};
+use crate::topic::HandlerScope;
 
 /// The largest number of workers in one call. Starting and ending a job take time in proportion to it.
 const MAX_ASYNC_WORKERS: usize = 10_000;
@@ -201,10 +202,12 @@ async fn run_handler<H: AsyncFn(&Delivery) -> E, E: IntoEnd>(
         Err(end) => return Ok(end),
     };
     let mut running = pin!(Some(async { handler(job).await.into_end() }));
+    let mut scope = HandlerScope::default();
     let poll_handler = poll_fn(|context| {
         let poll = || running.as_mut().as_pin_mut().map_or(Poll::Pending, |handler| handler.poll(context));
-        catch_job_panic(|| span.in_scope(|| catch_job_panic(poll).unwrap_or_else(Poll::Ready)))
-            .unwrap_or_else(Poll::Ready)
+        let in_span = || span.in_scope(|| catch_job_panic(poll).unwrap_or_else(Poll::Ready));
+        let polled = scope.enter(|| catch_job_panic(in_span).unwrap_or_else(Poll::Ready));
+        polled.map(|end| end.with_refusal_in(scope))
     });
     let ended = match select(poll_handler, pin!(job.wait_until_handler_must_be_dropped())).await {
         Either::Left((end, _)) => Ok(end),

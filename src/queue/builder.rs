@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::jobs::{KeyMode, NewJob, PushAck};
 use crate::share::{ATTEMPTS_HEADER, Priority};
 use crate::sync::{Arc, Ordering};
+use crate::topic::WriteKind;
 use crate::types::{IntoTimestamp, Timestamp, whole_millis};
 
 /// The name of the header with a W3C trace context.
@@ -190,8 +191,9 @@ impl<'a> JobBuilder<'a> {
                 let (count, added) =
                     (Arc::clone(&queue.deferred_pushes), usize::from(due_at.is_none() && priority == Priority::Normal));
                 count.fetch_add(added, Ordering::Relaxed);
+                let kind = job.kind;
                 PushAck::from_append(engine.deferred_appends.defer(queue.name(), move || {
-                    let pushed = tracker.push(new_job(&record, priority, due_at, key.as_ref()));
+                    let pushed = tracker.push(NewJob { kind, ..new_job(&record, priority, due_at, key.as_ref()) });
                     count.fetch_sub(added, Ordering::Release);
                     pushed
                 }))
@@ -230,7 +232,7 @@ pub(super) fn new_job<'a>(
     key: Option<&'a (Vec<u8>, KeyMode)>,
 ) -> NewJob<'a> {
     let key = key.map(|(key, mode)| (key.as_slice(), *mode));
-    NewJob { record: record.as_record(), priority, due_at, key, stamp: None }
+    NewJob { record: record.as_record(), priority, due_at, key, stamp: None, kind: WriteKind::of_new_data() }
 }
 
 /// Prints the options, but not the payload.

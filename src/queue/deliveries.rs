@@ -14,6 +14,7 @@ use super::yielding::BusyWorker;
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
+use crate::topic::HandlerScope;
 use crate::wait::Waiter;
 
 /// A source of records for a pool of workers. Each record is delivered to one of any number of threads and tasks, and
@@ -310,6 +311,7 @@ fn add_counts(first: Result<u64>, second: Result<u64>) -> Result<u64> {
 pub(super) fn run_handler<E: IntoEnd>(job: &Delivery, handler: impl FnOnce(&Delivery) -> E) -> End {
     // The span's subscriber can panic too. That would abort the process while the handler's panic is unwinding.
     let in_span = || job.span().in_scope(|| catch_job_panic(|| handler(job).into_end()));
-    let (Ok(Ok(end) | Err(end)) | Err(end)) = catch_job_panic(in_span);
-    end
+    let mut scope = HandlerScope::default();
+    let (Ok(Ok(end) | Err(end)) | Err(end)) = scope.enter(|| catch_job_panic(in_span));
+    end.with_refusal_in(scope)
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use crate::topic::HandlerScope;
 use crate::wait::contain_panic;
 
 /// The outcome of a job, as a handler returns it to [`Deliveries::work`](super::Deliveries::work). A `Result` converts
@@ -16,7 +17,8 @@ pub enum End {
     /// The job succeeded.
     Accept,
     /// The job failed for the given reason. It is retried later, or moved to the dead-letter topic after the last
-    /// attempt.
+    /// attempt. If a write of the handler was refused for [lack of space](crate::manual::retention#a-limit-for-all-topics), the job is
+    /// postponed instead.
     Fail(String),
     /// The job is redelivered after this delay. This delivery does not count as an attempt.
     Postpone(Duration),
@@ -41,6 +43,15 @@ impl End {
     /// ```
     pub fn from_error(error: &dyn Error) -> End {
         End::Fail(format_error_with_causes(error))
+    }
+
+    /// Lets a failure name a write of its handler that has lacked space.
+    #[inline]
+    pub(super) fn with_refusal_in(mut self, scope: HandlerScope) -> End {
+        if let End::Fail(reason) | End::RetryAfter(_, reason) = &mut self {
+            scope.add_refusal_to(reason);
+        }
+        self
     }
 }
 

@@ -137,7 +137,7 @@ impl StoreLimit {
     pub(super) fn admit_batch(
         &self,
         engine: &Engine,
-        partition: &Partition,
+        partition: &Arc<Partition>,
         batch: &[u8],
         may_block: bool,
     ) -> Result<()> {

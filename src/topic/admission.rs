@@ -26,10 +26,13 @@
 //!    what it can. That includes the sources of the earlier moves.
 //! 5. Admission reserves nothing. Writers that are admitted at the same time can each pass their ceiling by one batch.
 
+mod handler_scope;
 mod refusals;
 
 use std::time::{Duration, Instant};
 
+pub(crate) use self::handler_scope::HandlerScope;
+use self::handler_scope::names_lack_of_space;
 pub(crate) use self::refusals::Refusal;
 use self::refusals::RefusalHistory;
 pub use self::refusals::RefusedWrites;
@@ -39,7 +42,7 @@ use super::topics::Topics;
 use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::{Error, ErrorKind};
-use crate::log::{DiskUsage, SpaceReclaimUrgency};
+use crate::log::{DiskUsage, Log, SpaceReclaimUrgency};
 use crate::sync::{Arc, Mutex};
 
 const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
@@ -56,6 +59,9 @@ const NEARLY_EMPTY_BYTES_MAX: Cap<u64> = Cap::new(32 << 10, 512);
 
 /// A partition may always have this much state of retries and failure reasons.
 const SMALL_JOB_STATE_BYTES_MAX: u64 = 64 << 10;
+
+/// How long a job waits after its handler has lacked space.
+const POSTPONEMENT: Duration = Duration::from_secs(1);
 
 /// How often a writer that waits for space tries to free some.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -132,10 +138,11 @@ impl<'a> SpaceRequest<'a> {
     }
 
     /// Describes the append of an encoded batch of the application.
-    pub(crate) fn for_batch(partition: &'a Partition, batch: &[u8]) -> Self {
+    pub(crate) fn for_batch(partition: &'a Arc<Partition>, batch: &[u8]) -> Self {
         let limited = partition.log().ok().filter(|log| log.disk_usage().limit_bytes().is_some());
         let only_deletes = limited.is_some_and(|log| log.only_deletes(batch));
-        SpaceRequest::new(if only_deletes { WriteKind::Tombstone } else { WriteKind::New }, batch.len() as u64)
+        let kind = if only_deletes { WriteKind::Tombstone } else { WriteKind::of_new_data() };
+        SpaceRequest::new(kind, batch.len() as u64).with_target(std::slice::from_ref(partition))
     }
 
     pub(crate) fn with_overhead(self, overhead: &'a dyn Overhead) -> Self {
@@ -210,6 +217,8 @@ struct Reserves {
     tombstone_level: u64,
     /// The smallest size of the store since it last freed what it could. Moves and progress may add a step to it.
     settled_level: u64,
+    /// When a job was last postponed because its handler lacked space.
+    job_postponed_at: Option<Instant>,
 }
 
 impl Admission {
@@ -294,6 +303,16 @@ impl Topics {
             })
     }
 
+    /// Returns for how long to postpone a job whose handler has failed with `reason` because it lacked space. That needs both a reason
+    /// that says so, and a write that has failed since `started_at`.
+    pub(crate) fn postpone_for_space(&self, reason: &str, started_at: Instant) -> Option<Duration> {
+        let last_failure = self.admission.refusals.lock().last_instant().max(self.flusher().reclaimer.last_full_disk());
+        (last_failure.is_some_and(|at| started_at <= at) && names_lack_of_space(reason)).then(|| {
+            self.admission.reserves.lock().job_postponed_at = Some(self.layout.clock.instant());
+            POSTPONEMENT
+        })
+    }
+
     /// Returns whether a full store evicts records.
     pub(crate) fn drops_oldest(&self) -> bool {
         self.admission.policy == StoreFullPolicy::DropOldest
@@ -308,7 +327,15 @@ impl Topics {
             }
             total <= reserves.ceiling(request.kind, limit)
         });
-        fits || request.kind.is_caused_by_job() && request.has_nearly_empty_target()
+        fits || request.has_nearly_empty_target() && (request.kind.is_caused_by_job() || self.may_be_follow_up(request))
+    }
+
+    /// Returns whether a push may come from a handler that has no [`HandlerScope`], such as one behind `take`. Until its queue is nearly
+    /// empty, no such push gets more room, because any other caller would get it too.
+    fn may_be_follow_up(&self, request: SpaceRequest<'_>) -> bool {
+        let is_for_queue = request.target.iter().all(|partition| partition.log().is_ok_and(Log::is_job_queue));
+        let postponed_at = self.admission.reserves.lock().job_postponed_at;
+        is_for_queue && postponed_at.is_some_and(|at| self.layout.clock.instant() < at + 10 * POSTPONEMENT)
     }
 
     #[cold]

@@ -31,7 +31,7 @@ mod topics;
 #[cfg(feature = "server")]
 pub(crate) use admission::Overhead;
 pub use admission::RefusedWrites;
-pub(crate) use admission::{Patience, Refusal, SpaceRequest, WriteKind};
+pub(crate) use admission::{HandlerScope, Patience, Refusal, SpaceRequest, WriteKind};
 pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub use background::compaction::{CompactionStats, FailedCompaction};

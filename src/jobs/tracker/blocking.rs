@@ -6,7 +6,7 @@ use crate::jobs::id::JobId;
 use crate::record::BatchBuilder;
 use crate::share::Priority;
 use crate::sync::Arc;
-use crate::topic::{SpaceRequest, WriteKind};
+use crate::topic::SpaceRequest;
 use crate::wait::{Offload, Offloaded};
 
 /// An upper bound for the bytes that the header with a job's key adds to its record.
@@ -22,7 +22,7 @@ impl Tracker {
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
         let has_level = || matches!((topics.get(&priority.topic_of(self.name())), self.topic()), (Ok(level), Ok(queue)) if level.config() == queue.config());
         topics.needs_room()
-            || !topics.try_admit(SpaceRequest::new(WriteKind::New, (size + KEY_HEADER_BYTES_MAX) as u64))
+            || !topics.try_admit(SpaceRequest::new(job.kind, (size + KEY_HEADER_BYTES_MAX) as u64))
             || *priority != Priority::Normal && !has_level()
             || due_at.is_some_and(|due_at| self.context.schedule.lacks_slot(due_at))
             || job.key.is_some() && self.context.shares.has_pending_dead_letters(self.name())

@@ -31,6 +31,8 @@ pub(crate) struct NewJob<'a> {
     pub(crate) key: Option<(&'a [u8], KeyMode)>,
     /// The stamp of the request, if the job comes from another process.
     pub(crate) stamp: Option<BatchStamp>,
+    /// The kind that the calling thread writes. Another thread may store the job.
+    pub(crate) kind: WriteKind,
 }
 
 impl NewJob<'_> {
@@ -107,7 +109,8 @@ impl Tracker {
             Some(due_at) => self.push_scheduled(self.context.schedule.prepare(&record, None, due_at, stamp)?, key),
             None => self.push_now(topic, &record, now, key, stamp),
         };
-        let Err(refusal) = self.admit_jobs(SpaceRequest::new(WriteKind::New, size)) else {
+        let target = if due_at.is_none() { topic.partitions() } else { &[] };
+        let Err(refusal) = self.admit_jobs(SpaceRequest::new(job.kind, size).with_target(target)) else {
             return self.context.topics.retry_on_full_disk(attempt);
         };
         // A duplicate needs no space.

@@ -19,7 +19,7 @@ use crate::kafka::{Cluster, ClusterConfig};
 use crate::queue::{Backlog, DeadLetter, PartitionId, QueueConfig};
 use crate::share::Priority;
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, WriteKind};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 const JOBS_PER_CHECKPOINT: usize = 1000;
@@ -129,7 +129,8 @@ fn move_jobs(
                 let record = ProducerRecord::forward(&name, &job.record).without_job_headers();
                 let record = ProducerRecord { timestamp: None, ..record };
                 let due_at = job.due_at.filter(|at| engine.clock.now() < *at);
-                let push = queue.push(NewJob { record, priority: Priority::Normal, due_at, key: None, stamp: None })?;
+                let (priority, kind) = (Priority::Normal, WriteKind::New);
+                let push = queue.push(NewJob { record, priority, due_at, key: None, stamp: None, kind })?;
                 pushes.push((source, offset, Arc::clone(push.write().partition())));
                 if pushes.len() < JOBS_PER_CHECKPOINT { Ok(()) } else { checkpoint(&mut pushes) }
             },

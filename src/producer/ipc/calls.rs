@@ -161,7 +161,7 @@ impl ScheduleRecord {
                 check_is_not_internal(record.topic)?;
                 engine
                     .topics
-                    .admit(SpaceRequest::new(WriteKind::New, record.payload_len() as u64), Patience::Evict)
+                    .admit(SpaceRequest::new(WriteKind::of_new_data(), record.payload_len() as u64), Patience::Evict)
                     .map_err(Refusal::report)?;
                 let schedule = || engine.jobs.schedule(&record, record.partition, self.at, Some(stamp));
                 engine.topics.retry_on_full_disk(schedule)?

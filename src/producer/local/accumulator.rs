@@ -208,6 +208,11 @@ impl PartitionQueue {
         self.queued_bytes().saturating_sub(self.deferred_bytes.load(Ordering::Relaxed))
     }
 
+    /// Returns the queue's partition, unless its topic was deleted.
+    pub(super) fn target(&self) -> Option<Arc<Partition>> {
+        self.partition.upgrade()
+    }
+
     /// Stops counting a closed batch that has completed.
     fn remove_queued_bytes(&self, reservation: &BufferReservation, deferred: Option<DeferredBytes>) {
         self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);

@@ -16,8 +16,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
 use crate::producer::partitioner::{PartitionChoice, choose_by_key_or_sticky, choose_partition};
 use crate::sync::Arc;
-use crate::topic::WriteKind;
 use crate::topic::unknown_partition_error;
+use crate::topic::{HandlerScope, SpaceRequest, WriteKind};
 use crate::types::Timestamp;
 use crate::wait::Waiter;
 
@@ -324,6 +324,7 @@ impl ProducerCore {
             Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::IllegalArgument { .. }) => Err(error),
             Err(error) => {
                 self.stats.record_rejection();
+                HandlerScope::note_error(&error);
                 self.on_record_rejected(txn, &error)?;
                 Ok(Ack::rejected(error))
             }
@@ -394,10 +395,14 @@ impl ProducerCore {
         }
         if self.engine.topics.disk_usage().limit_bytes().is_some() {
             let is_tombstone = record.value.is_none() && queues.limits.needs_key();
-            let kind = if is_tombstone { WriteKind::Tombstone } else { WriteKind::New };
-            let record = UnadmittedRecord { kind, bytes: size as u64, backlog_bytes: queue.uncounted_bytes() };
-            if !self.engine.topics.try_admit(record.request()) {
-                return Err(Box::new(SendFailure::NeedsStoreSpace(record)));
+            let kind = if is_tombstone { WriteKind::Tombstone } else { WriteKind::of_new_data() };
+            let (bytes, backlog_bytes) = (size as u64, queue.uncounted_bytes());
+            if !self.engine.topics.try_admit(SpaceRequest::new(kind, bytes).with_overhead(&backlog_bytes)) {
+                // Only a full store looks at the target.
+                let record = UnadmittedRecord { kind, bytes, backlog_bytes, target: queue.target() };
+                if !self.engine.topics.try_admit(record.request()) {
+                    return Err(Box::new(SendFailure::NeedsStoreSpace(record)));
+                }
             }
         }
         if self.config.get_partitioner().is_some() {

@@ -5,7 +5,8 @@ use std::time::Instant;
 use super::producer_core::ProducerCore;
 use crate::broker::Engine;
 use crate::error::Result;
-use crate::topic::{Patience, Refusal, SpaceRequest, WriteKind};
+use crate::sync::Arc;
+use crate::topic::{Partition, Patience, Refusal, SpaceRequest, WriteKind};
 
 /// A record that the store has not admitted at once.
 #[derive(Debug)]
@@ -14,11 +15,12 @@ pub(in crate::producer) struct UnadmittedRecord {
     pub(super) bytes: u64,
     /// The bytes of the partition's earlier batches that the store does not count yet.
     pub(super) backlog_bytes: u64,
+    pub(super) target: Option<Arc<Partition>>,
 }
 
 impl UnadmittedRecord {
     pub(in crate::producer) fn request(&self) -> SpaceRequest<'_> {
-        SpaceRequest::new(self.kind, self.bytes).with_overhead(&self.backlog_bytes)
+        SpaceRequest::new(self.kind, self.bytes).with_overhead(&self.backlog_bytes).with_target(self.target.as_slice())
     }
 
     /// Makes room for the record without waiting for other threads to free some. The caller must hold no lock.

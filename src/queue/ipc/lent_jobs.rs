@@ -84,6 +84,10 @@ impl LentJobs {
         })
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.deliveries.borrow().is_empty()
+    }
+
     fn pool(&self, spec: &PoolSpec) -> Result<Arc<WorkerPool>> {
         if self.is_closed.get() {
             return Err(Error::closed());

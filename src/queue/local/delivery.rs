@@ -159,8 +159,11 @@ impl LocalDelivery {
     /// Converts the end of the handler to an acknowledgement, and logs a failure.
     fn finish_attempt(&mut self, end: End, stored: &Result<()>) -> AckAction {
         self.clear_reports();
-        let action = match (effective_end(self, end), stored) {
-            (_, Err(error)) => AckAction::Fail(format!("the job succeeded, but its outcome cannot be stored: {error}")),
+        let action = match (effective_end(self, self.postpone_if_space_was_lacking(end)), stored) {
+            (_, Err(error)) => {
+                let reason = format!("the job succeeded, but its outcome cannot be stored: {error}");
+                self.postponement_for(&reason).map_or(AckAction::Fail(reason), AckAction::Postpone)
+            }
             (End::Accept, _) => AckAction::Accept,
             (End::Fail(reason), _) => AckAction::Fail(reason),
             (End::RetryAfter(delay, reason), _) => AckAction::RetryAfter(delay, reason),
@@ -171,6 +174,22 @@ impl LocalDelivery {
             self.log_failure(reason);
         }
         action
+    }
+
+    /// Replaces a failure for lack of space, which is not the job's fault and so must not use an attempt.
+    fn postpone_if_space_was_lacking(&self, end: End) -> End {
+        let delay = match &end {
+            End::Fail(reason) => self.postponement_for(reason),
+            End::RetryAfter(delay, reason) => self.postponement_for(reason).map(|_| *delay),
+            _ => None,
+        };
+        delay.map_or(end, End::Postpone)
+    }
+
+    #[cold]
+    fn postponement_for(&self, reason: &str) -> Option<Duration> {
+        let started_at = self.share_partition.acquired_at(self.range)?;
+        self.pool.engine.topics.postpone_for_space(reason, started_at).inspect(|_| self.log_failure(reason))
     }
 
     fn clear_reports(&mut self) {

@@ -1,6 +1,7 @@
 //! The operations that the jobs layer and job handlers perform on single records of a queue.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use super::{AckAction, BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::cap::Cap;
@@ -228,6 +229,12 @@ impl SharePartition {
         drop(state);
         self.group.delivery_watchers().wake_all();
         self.write_state_changes(&round).and_then(|_| self.sync_state()).map(|()| count)
+    }
+
+    /// Returns when the delivery `range` has begun, if its records are still acquired.
+    pub(crate) fn acquired_at(&self, range: DeliveryRange) -> Option<Instant> {
+        let since = self.state.lock().in_flight.acquired_at(range.first)?;
+        Some(self.to_instant(since))
     }
 
     pub(crate) fn standing_of(&self, range: DeliveryRange) -> DeliveryStanding {

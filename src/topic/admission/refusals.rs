@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::{SpaceRequest, WriteKind};
+use super::{HandlerScope, SpaceRequest, WriteKind};
 use crate::collections::SharedSort;
 use crate::error::Error;
 use crate::topic::topic::Topic;
@@ -54,9 +54,16 @@ pub(super) struct RefusalHistory {
     warned_at: Option<Instant>,
 }
 
+impl RefusalHistory {
+    pub(super) fn last_instant(&self) -> Option<Instant> {
+        self.last.map(|last| last.instant)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct LastRefusal {
     at: Timestamp,
+    instant: Instant,
     kind: WriteKind,
     /// The size of the write with its overhead.
     bytes: u64,
@@ -93,10 +100,11 @@ impl<'a> Refusal<'a> {
     pub(crate) fn report(self) -> Error {
         let Refusal { topics, kind, bytes, error } = self;
         topics.flusher().reclaimer.on_refusal();
+        HandlerScope::note_error(&error);
         let (now, at) = (topics.layout.clock.instant(), topics.layout.clock.now());
         let mut history = topics.admission.refusals.lock();
         history.count += 1;
-        history.last = Some(LastRefusal { at, kind, bytes });
+        history.last = Some(LastRefusal { at, instant: now, kind, bytes });
         if history.warned_at.is_none_or(|warned_at| warned_at + WARNING_INTERVAL <= now) {
             history.warned_at = Some(now);
             let count = history.count;

@@ -83,6 +83,7 @@ pub(crate) struct SpaceReclaimer {
     is_behind: NativeAtomicBool,
     /// Whether an append has found the disk full since the last search.
     has_found_disk_full: AtomicBool,
+    last_full_disk: Mutex<Option<Instant>>,
     /// Whether the store has refused a write since the cleaner thread last looked.
     has_refused_write: AtomicBool,
     /// Whether the disk had no room for a batch at the open, and no writer has searched for space since.
@@ -136,8 +137,13 @@ impl SpaceReclaimer {
     }
 
     /// Records that an append has failed because the disk is full.
-    pub(in crate::topic) fn on_disk_full(&self) {
+    pub(in crate::topic) fn on_disk_full(&self, now: Instant) {
         self.has_found_disk_full.store(true, Ordering::Relaxed);
+        *self.last_full_disk.lock() = Some(now);
+    }
+
+    pub(in crate::topic) fn last_full_disk(&self) -> Option<Instant> {
+        *self.last_full_disk.lock()
     }
 
     /// Records that the store has refused a write, so that the cleaner thread frees space for the next one.

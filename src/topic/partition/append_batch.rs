@@ -137,7 +137,7 @@ impl Partition {
     }
 
     /// Has the store admit an encoded batch for this partition.
-    pub(crate) fn admit(&self, batch: &[u8], patience: Patience<'_>) -> Result<()> {
+    pub(crate) fn admit(self: &Arc<Self>, batch: &[u8], patience: Patience<'_>) -> Result<()> {
         let Some(topics) = self.flusher.reclaimer.topics() else { return Ok(()) };
         topics
             .admit(SpaceRequest::for_batch(self, batch), patience)
