@@ -23,6 +23,7 @@
 //! deleted. That also completes interrupted replacements, and finds occurrences that an entry's progress does not cover.
 
 mod completion;
+mod giving_up;
 mod headers;
 mod id;
 mod listing;

@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use super::giving_up::OutcomeReclaimer;
 use super::lost::{LostJobs, record_dropped_jobs, record_interrupted_first_writes, record_loss};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
@@ -21,7 +22,7 @@ use crate::share::{
     SharePartition, Wait,
 };
 use crate::sync::{Arc, AtomicBool, LeafMutex, LockRank, Ordering, Ranked, RwLock, Weak};
-use crate::topic::{DeletionObserver, Partition, PendingWrite, RecoveryReport, Topic, Topics};
+use crate::topic::{DeletionObserver, OutcomeScope, Partition, PendingWrite, RecoveryReport, Topic, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Offload, Timer};
 
@@ -32,6 +33,7 @@ pub(crate) struct Jobs {
     /// The trackers by the id of their queue's topic. No other lock is taken while this one is held, except to create
     /// a tracker.
     trackers: Ranked<RwLock<SortedMap<Uuid, Arc<Tracker>>>, { LockRank::Branch as u8 }>,
+    outcome_reclaimer: OutcomeReclaimer,
 }
 
 /// The services that all trackers use.
@@ -118,7 +120,8 @@ impl Jobs {
         if let Ok(store) = context.store.partition() {
             context.record_if_reset(store)?;
         }
-        let jobs = Arc::new(Jobs { context, trackers: Ranked::default() });
+        let jobs =
+            Arc::new(Jobs { context, trackers: Ranked::default(), outcome_reclaimer: OutcomeReclaimer::default() });
         let weak: Weak<Jobs> = Arc::downgrade(&jobs);
         shares.set_queue_observer(weak.clone());
         let _ = topics.layout().deletion_observer.set(weak.clone());
@@ -367,6 +370,11 @@ impl QueueObserver for Jobs {
 
     fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
         self.context.schedule.reclaim(urgency)
+    }
+
+    fn give_up_outcomes(&self, scope: OutcomeScope, wanted_bytes: &dyn Fn() -> u64) -> Result<bool> {
+        self.context.check_open()?;
+        self.outcome_reclaimer.give_up(&self.context, &self.all_trackers(), scope, wanted_bytes)
     }
 
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord> {

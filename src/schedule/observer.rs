@@ -96,6 +96,13 @@ impl Schedule {
         Ok(self.topic()?.and_then(|topic| topic.partition(id.wheel_slot()).ok().cloned()))
     }
 
+    /// Returns the hour of the wheel, unless it may be moving entries out of a slot.
+    pub(crate) fn resting_hour(&self) -> Option<i64> {
+        let position = self.position.read().current_wheel_hour;
+        let hour = self.overdue.lock().wheel_progress().hour;
+        position.filter(|position| *position == hour && self.left_slots.lock().slots().is_empty())
+    }
+
     /// Returns false once the wheel has passed the record `id` and deleted its first entry. A deferred copy can remain.
     pub(crate) fn may_be_in_first_slot(&self, id: ScheduledId) -> Result<bool> {
         let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };

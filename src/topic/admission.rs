@@ -37,13 +37,16 @@ pub(crate) use self::refusals::Refusal;
 use self::refusals::RefusalHistory;
 pub use self::refusals::RefusedWrites;
 use super::background::eviction::COMPACTION_WAIT;
+use super::background::reclaimer::OutcomeScope;
 use super::partition::Partition;
+use super::topic_name::JOBS_TOPIC;
 use super::topics::Topics;
 use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::{Error, ErrorKind};
 use crate::log::{DiskUsage, Log, SpaceReclaimUrgency};
 use crate::sync::{Arc, Mutex};
+use crate::types::TopicPartition;
 
 const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
 
@@ -215,8 +218,8 @@ struct Reserves {
     tombstone_bytes: u64,
     /// The size that they have brought the store to. Space that is freed below it can be used again.
     tombstone_level: u64,
-    /// The smallest size of the store since it last freed what it could. Moves and progress may add a step to it.
-    settled_level: u64,
+    /// The smallest size of the store since it last freed what it could, once it has. Moves and progress may add a step to it.
+    settled_level: Option<u64>,
     /// When a job was last postponed because its handler lacked space.
     job_postponed_at: Option<Instant>,
 }
@@ -228,6 +231,11 @@ impl Admission {
 }
 
 impl Reserves {
+    /// Returns the size from which the current step began.
+    fn level(&self, limit: u64) -> u64 {
+        self.settled_level.map_or(limit, |level| level.max(limit))
+    }
+
     fn ceiling(&self, kind: WriteKind, limit: u64) -> u64 {
         let ceiling = match kind {
             WriteKind::New => limit,
@@ -237,7 +245,7 @@ impl Reserves {
             WriteKind::FollowUp => {
                 self.ceiling(WriteKind::DeadLetter, limit).saturating_add(limit / 32 + FOLLOW_UP_EXTRA_BYTES.get())
             }
-            WriteKind::Move | WriteKind::Progress => self.settled_level.max(limit).saturating_add(step_bytes(limit)),
+            WriteKind::Move | WriteKind::Progress => self.level(limit).saturating_add(step_bytes(limit)),
         };
         debug_assert!(limit <= ceiling);
         ceiling
@@ -299,7 +307,7 @@ impl Topics {
         let bytes = bytes();
         bytes <= SMALL_JOB_STATE_BYTES_MAX
             || self.with_reserves(limit, |reserves| {
-                reserves.settled_level.max(limit).saturating_add(bytes) <= reserves.ceiling(WriteKind::FollowUp, limit)
+                reserves.level(limit).saturating_add(bytes) <= reserves.ceiling(WriteKind::FollowUp, limit)
             })
     }
 
@@ -358,6 +366,7 @@ impl Topics {
         let urgency = if is_critical { SpaceReclaimUrgency::Critical } else { SpaceReclaimUrgency::Full };
         let fits_after_freeing = || {
             self.reclaim_for_writer(goal(), urgency, compaction_deadline);
+            self.give_up_outcomes_for(request.kind, goal(), limit);
             self.try_admit(request)
         };
         if fits_after_freeing() {
@@ -392,11 +401,34 @@ impl Topics {
         }
     }
 
-    /// Frees what the store can, and lets the next step begin at the size that remains.
+    /// Gives up the oldest outcomes if they take most of the store. Unique keys follow only if it has hardly any jobs and records,
+    /// because a job that runs twice cannot be undone.
+    fn give_up_outcomes_for(&self, kind: WriteKind, goal: SpaceGoal<'_>, limit: u64) {
+        let other_bytes = || self.disk_usage().bytes().saturating_sub(self.outcome_bytes());
+        let can_help = || !goal.is_met() && 0 < self.outcome_bytes() && goal.is_reachable_beside(other_bytes());
+        let wanted_if = |is_allowed: bool| if is_allowed && can_help() { goal.excess_bytes() } else { 0 };
+        let scope = if other_bytes() < limit / 8 { OutcomeScope::OutcomesAndKeys } else { OutcomeScope::Outcomes };
+        self.reclaim_outcomes(scope, &|| wanted_if(other_bytes() < self.outcome_bytes()), true);
+        self.reclaim_outcomes(OutcomeScope::Deaths, &|| wanted_if(kind == WriteKind::DeadLetter), true);
+    }
+
+    fn outcome_bytes(&self) -> u64 {
+        self.partition(&TopicPartition::new(JOBS_TOPIC, 0)).and_then(|partition| partition.size()).unwrap_or(0)
+    }
+
+    /// Frees what the store can, and lets the next step begin at the size that remains. If the last step has raised that size beyond all
+    /// fixed ceilings, outcomes keep only a sixteenth of the limit.
     fn settle(&self, limit: u64, may_compact: bool) {
         let usage = self.disk_usage();
+        let ceiling = self.with_reserves(limit, |reserves| {
+            reserves.settled_level.map_or(u64::MAX, |level| level.max(reserves.ceiling(WriteKind::FollowUp, limit)))
+        });
         self.reclaim_for_accepted_work(may_compact);
-        self.with_reserves(limit, |reserves| reserves.settled_level = usage.counted_bytes());
+        let goal = SpaceGoal::new(usage, SpaceRequest::PROGRESS, ceiling);
+        let spare_bytes = || self.outcome_bytes().saturating_sub(limit / 16);
+        let wanted_bytes = || if goal.is_met() { 0 } else { goal.excess_bytes().min(spare_bytes()) };
+        self.reclaim_outcomes(OutcomeScope::Outcomes, &wanted_bytes, may_compact);
+        self.with_reserves(limit, |reserves| reserves.settled_level = Some(usage.counted_bytes()));
     }
 
     fn ceiling(&self, kind: WriteKind) -> u64 {
@@ -412,7 +444,7 @@ impl Topics {
     fn with_reserves<T>(&self, limit: u64, access: impl FnOnce(&mut Reserves) -> T) -> T {
         let mut reserves = self.admission.reserves.lock();
         let lowest = self.disk_usage().take_lowest_counted_bytes();
-        reserves.settled_level = reserves.settled_level.min(lowest);
+        reserves.settled_level = reserves.settled_level.map(|level| level.min(lowest));
         if lowest <= limit {
             (reserves.tombstone_bytes, reserves.tombstone_level) = (0, 0);
         }

@@ -70,6 +70,12 @@ impl MissedRecords {
             _ if self.cause == MissCause::ResultWithoutSpace => {
                 format!("topic {topic}: {records} finished without a result")
             }
+            _ if self.cause == MissCause::OutcomeWithoutSpace => {
+                format!("queue {topic}: the oldest outcomes of jobs were given up, {count} in all")
+            }
+            _ if self.cause == MissCause::UniqueKeyWithoutSpace => {
+                format!("queue {topic}: unique keys were released before their windows had ended, {count} in all")
+            }
             Some(group) => {
                 format!("topic {topic}, group {group:?}: {records} {verb} before the group had read {pronoun}")
             }

@@ -32,10 +32,14 @@ pub enum MissCause {
     Unknown,
     /// They were jobs that have succeeded while the disk or the store was full, so that their results were not stored.
     ResultWithoutSpace,
+    /// They were the oldest outcomes of jobs, with their results, and a full store has given them up. The offsets are in `__thalweg_jobs`.
+    OutcomeWithoutSpace,
+    /// They were the windows of unique keys, and a full store has ended them early. The offsets are in `__thalweg_jobs`.
+    UniqueKeyWithoutSpace,
 }
 
 impl MissCause {
-    pub(crate) const ALL: [MissCause; 14] = [
+    pub(crate) const ALL: [MissCause; 16] = [
         MissCause::RetentionMs,
         MissCause::RetentionBytes,
         MissCause::DropOldest,
@@ -50,6 +54,8 @@ impl MissCause {
         MissCause::DeletedOnCluster,
         MissCause::Unknown,
         MissCause::ResultWithoutSpace,
+        MissCause::OutcomeWithoutSpace,
+        MissCause::UniqueKeyWithoutSpace,
     ];
 
     /// Returns the stable name that metrics and JSON use. It is the name of the responsible setting, if there is one.
@@ -66,6 +72,8 @@ impl MissCause {
             MissCause::RejectedWhenDue => "rejected",
             MissCause::PurgeOnFullDisk => "purge",
             MissCause::ResultWithoutSpace => "result",
+            MissCause::OutcomeWithoutSpace => "outcome",
+            MissCause::UniqueKeyWithoutSpace => "unique_key",
             MissCause::Corruption => "corruption",
             MissCause::DeletedOnCluster => "cluster",
             MissCause::Unknown => "unknown",
@@ -121,6 +129,14 @@ impl MissCause {
             MissCause::ResultWithoutSpace => {
                 "the jobs have succeeded, but there was no space for their results; free some space, shorten the queue's \
                  outcome_retention, or raise store.max.bytes"
+            }
+            MissCause::OutcomeWithoutSpace => {
+                "the store was full, so these and older jobs have the status unknown and no result; dead letters stay, and no \
+                 job runs again; shorten the queue's outcome_retention, or raise store.max.bytes"
+            }
+            MissCause::UniqueKeyWithoutSpace => {
+                "the store was full of them, so a push with such a key now adds a second job; shorten the windows of \
+                 unique_for, or raise store.max.bytes"
             }
             MissCause::Corruption => {
                 "they cannot be read; run `thalweg verify`, and send them again or restore a backup"

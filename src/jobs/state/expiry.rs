@@ -42,6 +42,17 @@ pub(in crate::jobs) struct Copies {
     pub(in crate::jobs) has_dead_letter: bool,
 }
 
+impl Copies {
+    /// Returns whether these copies could run their job again without its outcome.
+    pub(super) fn need_outcome(self, kind: OutcomeKind) -> bool {
+        match kind {
+            OutcomeKind::Done => self.has_dead_letter,
+            OutcomeKind::Dead => self.has_record && self.has_dead_letter,
+            _ => self.has_record || self.has_dead_letter,
+        }
+    }
+}
+
 impl QueueState {
     pub(in crate::jobs) fn start_expiry(&mut self) {
         if !std::mem::replace(&mut self.expiry.is_started, true) {
@@ -112,7 +123,7 @@ impl QueueState {
     }
 
     /// Forgets the positions of some `records`, and those in the ids of the jobs that have `moved` there.
-    fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
+    pub(super) fn forget_with_origins(&mut self, records: &PositionSet, moved: &[JobId]) {
         let origins = moved.iter().map(|id| id.position()).map(|(source, offset)| (source, offset..offset + 1));
         let newest = moved.iter().map(|id| id.timestamp()).fold(self.wall_time(), Timestamp::max);
         // A range that was widened may already have the position of a job that is due later.
@@ -242,13 +253,7 @@ impl QueueState {
 
     /// Returns whether nothing can revive a job that a sweep has returned. The end of its record must be durable.
     pub(in crate::jobs) fn may_delete(&self, id: JobId, copies: Copies) -> bool {
-        self.outcomes.get(id).filter(|outcome| self.is_obsolete(id, *outcome)).is_some_and(|outcome| {
-            match outcome.kind {
-                OutcomeKind::Done => !copies.has_dead_letter,
-                OutcomeKind::Dead => !(copies.has_record && copies.has_dead_letter),
-                _ => !copies.has_record && !copies.has_dead_letter,
-            }
-        })
+        self.outcomes.get(id).is_some_and(|outcome| self.is_obsolete(id, outcome) && !copies.need_outcome(outcome.kind))
     }
 
     /// Returns about how many bytes the store has for a key.
@@ -265,7 +270,7 @@ impl QueueState {
     }
 }
 
-fn size_of_entry(outcome: Entry) -> u64 {
+pub(super) fn size_of_entry(outcome: Entry) -> u64 {
     SIZE_UNIT as u64 * (1 + outcome.stored.map_or(0, |stored| stored.detail_units.unsigned_abs()))
 }
 

@@ -251,6 +251,11 @@ impl QueueState {
         self.start_expiry();
     }
 
+    /// Returns the key of each window, with the milliseconds until it ends.
+    pub(in crate::jobs) fn windows(&self) -> impl Iterator<Item = (i64, KeyHash)> + '_ {
+        self.keys.windows.iter().map(|(hash, window)| (window.end().saturating_sub(self.steady_time()), *hash))
+    }
+
     /// Frees the keys whose windows have ended, if that is due. If their deletion fails, the next open finds them again.
     pub(in crate::jobs) fn expire_windows(&mut self) -> Vec<StoredKey<'static>> {
         let (now, keys, mut ended) = (self.steady_time(), &mut self.keys, Vec::new());

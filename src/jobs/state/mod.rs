@@ -25,7 +25,7 @@
 //! | dead, or done without an outcome | a reset to an earlier offset | waiting | the delivery state |
 //! | scheduled | purge | unknown | the record, then `Purged`, or its position as forgotten |
 //! | waiting, running, retrying | purge, deletion of its record, a reset past it | unknown | its position as forgotten |
-//! | done, dead, cancelled | the retention has passed | unknown | its position as forgotten, then the tombstone |
+//! | done, dead, cancelled | the retention has passed, or a full store needs the space | unknown | its position as forgotten, then the tombstone |
 //!
 //! # Rules
 //!
@@ -39,6 +39,7 @@
 //! | One handler runs per job and per key. | [`delivery`] |
 //! | A wrong clock neither ends nor extends windows and results. | [`clock`] |
 //! | Memory follows the unfinished jobs. | [`expiry`], [`outcomes`] |
+//! | A full store gives up no outcome that keeps a job from running again. | [`giving_up`] |
 //! | Recovery completes replacements, and the schedule sends no job twice. | [`index`] |
 //! | What uses an attempt, when a job is dead, and when it runs apart. | [`attempts`](crate::share::attempts) |
 //! | What a handler's end counts as, for each cause of its stop signal. Clusters share this rule. | `queue::signal` |
@@ -47,6 +48,7 @@ mod clock;
 mod delivery;
 mod endings;
 mod expiry;
+mod giving_up;
 mod index;
 mod keys;
 #[cfg(test)]
@@ -60,6 +62,7 @@ mod versions;
 
 pub(super) use self::clock::SteadyClock;
 pub(super) use self::expiry::Copies;
+pub(super) use self::giving_up::ExpendableOutcome;
 pub(super) use self::index::{FoundRecord, IndexScan, UnreadSources};
 pub(super) use self::keys::{Claim, Replacement};
 pub(super) use self::positions::PositionSet;

@@ -52,7 +52,7 @@ impl StoredQueue {
 }
 
 /// The approximate size of a batch with one window.
-const WINDOW_BYTES: u64 = 120;
+pub(super) const WINDOW_BYTES: u64 = 120;
 
 /// Less than this is not worth a compaction.
 const DELETED_BYTES_MIN: Cap<u64> = Cap::new(64 << 10, 256);
@@ -192,7 +192,7 @@ impl JobStore {
 
     /// Appends tombstones for any number of keys, like [`append`](JobStore::append) but not atomically.
     pub(super) fn delete(&self, queue: Uuid, keys: &[StoredKey<'_>], now: Timestamp) -> Result<()> {
-        self.count_deleted(WINDOW_BYTES * keys.iter().filter(|key| matches!(key, StoredKey::Window(_))).count() as u64);
+        self.count_deleted_windows(keys.iter().filter(|key| matches!(key, StoredKey::Window(_))).count());
         keys.chunks(CHANGES_PER_BATCH.get()).try_for_each(|keys| {
             self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now)
                 .map(drop)
@@ -204,13 +204,27 @@ impl JobStore {
         self.deleted_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub(super) fn count_deleted_windows(&self, count: usize) {
+        self.count_deleted(WINDOW_BYTES * count as u64);
+    }
+
+    /// Returns the size of the records that have a tombstone, and whose compaction has not been requested.
+    pub(super) fn deleted_bytes(&self) -> u64 {
+        self.deleted_bytes.load(Ordering::Relaxed)
+    }
+
     /// Requests a compaction once a quarter of the log is deleted. Tombstones are too small to reach the dirty ratio. The caller must
     /// not hold a lock.
     pub(super) fn free_deleted_records(&self) -> Result<()> {
-        let deleted = self.deleted_bytes.load(Ordering::Relaxed);
+        let deleted = self.deleted_bytes();
         if deleted < DELETED_BYTES_MIN.get() || deleted < self.partition()?.size()? / 4 {
             return Ok(());
         }
+        self.request_compaction()
+    }
+
+    /// The caller must not hold a lock, unless that defers wakers.
+    pub(super) fn request_compaction(&self) -> Result<()> {
         let (partition, deleted) = (self.partition()?, self.deleted_bytes.swap(0, Ordering::Relaxed));
         let requested = partition.log()?.request_compaction();
         partition.wake_all();

@@ -38,6 +38,13 @@ pub(super) struct Backlog {
     pub(super) is_searching: bool,
 }
 
+impl Backlog {
+    /// Returns whether a cancelled job may have a record that a search for copies would miss. It finds only those that are withdrawn.
+    pub(super) fn may_have_unwithdrawn_records(&self) -> bool {
+        self.needs_rebuild || !self.withdrawals.is_empty()
+    }
+}
+
 /// A guard that performs the machine's effects when it is dropped. The wake-ups run after the unlock.
 pub(super) struct Locked<'a> {
     pub(super) tracker: &'a Tracker,

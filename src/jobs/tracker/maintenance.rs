@@ -28,6 +28,14 @@ const SLEEP_MAX_MS: u64 = 60_000;
 /// After a search for copies, the next one waits this long for each record that was read.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(200);
 
+/// How a search for copies treats the scheduled jobs that are not due yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum UndueJobs {
+    /// They count as having an entry, which saves reading the schedule.
+    HaveEntries,
+    AreSearched,
+}
+
 impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
     pub(in crate::jobs) fn recover(&self, scheduled: Option<&ScheduledJobs>) -> Result<()> {
@@ -125,8 +133,8 @@ impl Tracker {
         }
         let (mut expired, versions, now) = (locked.sweep(), locked.idle_dead_versions(), self.context.clock.instant());
         let backlog = locked.backlog();
-        if backlog.needs_rebuild || !backlog.withdrawals.is_empty() {
-            expired.retain(|(_, kind)| !kind.is_cancellation()); // the search finds only the records that are withdrawn
+        if backlog.may_have_unwithdrawn_records() {
+            expired.retain(|(_, kind)| !kind.is_cancellation());
         }
         let is_paused = backlog.is_searching || backlog.next_search.is_some_and(|at| now < at);
         let Some(this) = self.this.upgrade().filter(|_| !is_paused && 0 < expired.len() + versions.len()) else {
@@ -155,7 +163,8 @@ impl Tracker {
         self.topic()?;
         let mut copies = expired.iter().map(|(id, _)| (*id, Copies::default())).collect();
         let has_only_results = expired.iter().all(|(_, kind)| *kind == OutcomeKind::Done);
-        let count = self.find_copies(if has_only_results { &[] } else { partitions }, &mut copies)?;
+        let count =
+            self.find_copies(if has_only_results { &[] } else { partitions }, UndueJobs::HaveEntries, &mut copies)?;
         self.lock().backlog().next_search = Some(self.context.clock.instant() + PAUSE_PER_RECORD * count);
         self.context.shares.sync_delivery_state(self.name())?; // or a crash could run these jobs again
         for jobs in Vec::from_iter(copies).chunks(CHANGES_PER_BATCH.get()) {
@@ -167,6 +176,12 @@ impl Tracker {
             self.context.store.count_deleted(bytes);
         }
         Ok(())
+    }
+
+    /// Deletes the entries of dead versions that no letter needs any more, without waiting for the next sweep.
+    pub(in crate::jobs) fn delete_idle_dead_versions(&self) -> Result<()> {
+        let versions = self.lock().idle_dead_versions();
+        self.delete_dead_versions(versions)
     }
 
     /// Deletes those `versions` whose keys have no dead letter.
@@ -185,7 +200,9 @@ impl Tracker {
             let mut locked = self.lock();
             let idle = versions.iter().filter(|(hash, entry)| locked.is_idle_version(*hash, entry));
             let tombstones: Vec<_> = idle.map(|(hash, _)| (StoredKey::DeadVersion(*hash), None)).collect();
+            let count = tombstones.len();
             locked.commit(tombstones)?;
+            self.context.store.count_deleted_windows(count); // these entries have the same size
         }
         Ok(())
     }
@@ -205,7 +222,7 @@ impl Tracker {
         Ok(count)
     }
 
-    fn finished_positions(&self, partitions: &[(JobLocation, Arc<Partition>)]) -> Result<PositionSet> {
+    pub(super) fn finished_positions(&self, partitions: &[(JobLocation, Arc<Partition>)]) -> Result<PositionSet> {
         let mut finished = Vec::new();
         for (first, partition) in partitions {
             let (all, mut from) = (partition.log_start()?..Offset::MAX, 0);
@@ -217,12 +234,13 @@ impl Tracker {
     }
 
     /// Looks for `jobs` in the order in which they can move. Returns the number of records that it has read.
-    fn find_copies(
+    pub(super) fn find_copies(
         &self,
         partitions: &[(JobLocation, Arc<Partition>)],
+        undue: UndueJobs,
         jobs: &mut SortedMap<JobId, Copies>,
     ) -> Result<u32> {
-        let mut count = if partitions.is_empty() { 0 } else { self.find_scheduled_copies(jobs)? };
+        let mut count = if partitions.is_empty() { 0 } else { self.find_scheduled_copies(undue, jobs)? };
         for (first, partition) in partitions {
             let share = self.share_of(partition)?;
             let next_ended =
@@ -238,14 +256,17 @@ impl Tracker {
     }
 
     /// Looks for `jobs` in the schedule. Returns the number of entries that it has read.
-    fn find_scheduled_copies(&self, jobs: &mut SortedMap<JobId, Copies>) -> Result<u32> {
-        let (schedule, mut overdue, mut count) = (&self.context.schedule, Vec::new(), 0_u32);
+    fn find_scheduled_copies(&self, undue: UndueJobs, jobs: &mut SortedMap<JobId, Copies>) -> Result<u32> {
+        let (schedule, mut searched, mut count) = (&self.context.schedule, Vec::new(), 0_u32);
+        // The wheel can hold an entry in memory while it sends or moves it, which a search would miss.
+        let resting_hour = schedule.resting_hour().filter(|_| undue == UndueJobs::AreSearched);
         for (id, copies) in jobs.iter_mut() {
             let Some(scheduled) = id.scheduled_id() else { continue };
-            copies.has_record = schedule.may_be_in_first_slot(scheduled)?;
-            overdue.extend((!copies.has_record).then_some(scheduled));
+            let is_undue = resting_hour.is_some() && !schedule.may_have_started_sending(scheduled);
+            copies.has_record = !is_undue && schedule.may_be_in_first_slot(scheduled)?;
+            searched.extend((!copies.has_record).then_some((*id, scheduled, is_undue)));
         }
-        if overdue.is_empty() {
+        if searched.is_empty() {
             return Ok(0);
         }
         // While a job's partition fails, the wheel defers its entry to later slots.
@@ -253,7 +274,13 @@ impl Tracker {
             count = count.saturating_add(1);
             jobs.entry(self.id_of_entry(entry.id)).and_modify(|copies| copies.has_record = true);
         })?;
-        overdue.into_iter().try_for_each(|id| unread.check_none_holds(id))?;
+        let has_rested = schedule.resting_hour() == resting_hour;
+        for (id, scheduled, was_undue) in searched {
+            unread.check_none_holds(scheduled)?;
+            if was_undue && (!has_rested || schedule.may_have_started_sending(scheduled)) {
+                jobs.entry(id).and_modify(|copies| copies.has_record = true);
+            }
+        }
         Ok(count)
     }
 }

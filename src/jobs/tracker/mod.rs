@@ -8,6 +8,7 @@ mod cancel;
 mod delivery;
 #[cfg(feature = "kafka")]
 mod export;
+mod giving_up;
 mod index;
 mod locked;
 mod lookup;

@@ -26,7 +26,7 @@ use crate::error::Result;
 use crate::log::SpaceReclaimUrgency;
 use crate::record::{Headers, Record};
 use crate::sync::Arc;
-use crate::topic::{Partition, PendingWrite};
+use crate::topic::{OutcomeScope, Partition, PendingWrite};
 pub(crate) use crate::types::JOB_HEADER_PREFIX;
 use crate::types::Offset;
 
@@ -117,6 +117,9 @@ pub(crate) trait QueueObserver: Send + Sync {
 
     /// Frees the space of scheduled jobs that will never run. Returns the bytes freed, and the first error. Wakers are deferred.
     fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>);
+
+    /// Implements [`QueueSpace::give_up_outcomes`](crate::topic::QueueSpace::give_up_outcomes).
+    fn give_up_outcomes(&self, scope: OutcomeScope, wanted_bytes: &dyn Fn() -> u64) -> Result<bool>;
 
     /// Records that a job is dead. After an error, the job stays in its queue and the call is repeated.
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord>;

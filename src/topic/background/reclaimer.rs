@@ -12,7 +12,7 @@
 //! 2. Trim the first segments of the logs, starting with the one that frees most.
 //! 3. Compact the logs in which that is [worth its cost](super::compaction_requests).
 //!
-//! Only then may [admission](crate::topic::admission) refuse a record or [evict](super::eviction) live ones.
+//! Only then may [admission](crate::topic::admission) give up outcomes, refuse a record, or [evict](super::eviction) live ones.
 //!
 //! An application must be able to read expired records, or to change its settings, before the first retention check. Until then,
 //! records expire by age only when a writer lacks space.
@@ -51,6 +51,19 @@ const WRITER_COMPACTION_TIME: Duration = Duration::from_secs(1);
 /// Problems with freeing space are logged at most this often, because every refused record can meet them again.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// An attempt to give up outcomes may find an earlier compaction unfinished, or free less than it has estimated.
+const OUTCOME_ROUNDS_MAX: usize = 3;
+
+/// Which state of ended jobs a full store may give up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OutcomeScope {
+    /// The outcomes of dead jobs, whose letters say the same.
+    Deaths,
+    Outcomes,
+    /// All outcomes, and after them the windows of unique keys.
+    OutcomesAndKeys,
+}
+
 /// The layer that knows which records of queues are finished. Its calls can wake tasks, so the caller must hold no lock.
 pub(crate) trait QueueSpace: Send + Sync {
     /// Deletes superseded state, and the finished records of the queues that `is_included` accepts when their turn comes. Returns the
@@ -63,6 +76,10 @@ pub(crate) trait QueueSpace: Send + Sync {
 
     /// Does the same for a writer that lacks space, with less delay for the workers.
     fn reclaim_for_writer(&self, urgency: SpaceReclaimUrgency);
+
+    /// Deletes and reports the oldest outcomes in `scope`, if `wanted_bytes` is not 0 once it is this call's turn. Returns whether a
+    /// compaction of their topic has been requested, and would free space.
+    fn give_up_outcomes(&self, scope: OutcomeScope, wanted_bytes: &dyn Fn() -> u64) -> Result<bool>;
 
     /// Returns whether a deletion has had to omit the queues, and should be repeated.
     fn has_omitted_queues(&self) -> bool;
@@ -264,6 +281,32 @@ impl Topics {
         self.search_logs(goal, false, false);
         if may_compact {
             self.run_requested_compactions(goal, false, None);
+        }
+    }
+
+    /// Gives up outcomes while `wanted_bytes` is not 0. Unless it `may_compact`, it leaves the rest to the cleaner thread. The caller must
+    /// hold no lock.
+    pub(in crate::topic) fn reclaim_outcomes(
+        &self,
+        scope: OutcomeScope,
+        wanted_bytes: &dyn Fn() -> u64,
+        may_compact: bool,
+    ) {
+        // Without compaction, their tombstones would only take more space.
+        let Some(queues) = self.reclaimer().queues().filter(|_| self.reclaimer().compacts()) else { return };
+        for _ in (0..OUTCOME_ROUNDS_MAX).take_while(|_| 0 < wanted_bytes()) {
+            let _hurry = self.pacer().hurry();
+            match queues.give_up_outcomes(scope, wanted_bytes) {
+                Ok(true) => self.flusher().cleaner_signal.notify_segment_sealed(),
+                Ok(false) => return,
+                Err(error) => return self.warn_about_space(format_args!("cannot give up outcomes of jobs: {error}")),
+            }
+            if !may_compact {
+                return;
+            }
+            // A second run removes the tombstones.
+            let deadline = self.layout.clock.instant() + WRITER_COMPACTION_TIME;
+            self.compact_until(deadline, deadline, &|| 0 < wanted_bytes());
         }
     }
 
