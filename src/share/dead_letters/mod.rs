@@ -3,12 +3,14 @@
 //! - [`writer`] appends them to the group's dead-letter topic.
 //! - [`topic`] creates and configures those topics.
 //! - [`handled`] tracks which dead letters were redriven or discarded.
+//! - [`positions`] finds them among other records, so that retention keeps only them.
 //! - [`waiting`] lets a redrive or a discard reach the records whose letters a full store has refused.
 //!
 //! A record is archived only after its dead letter is durable, so a crash can duplicate a dead letter but cannot
 //! lose one.
 
 pub(super) mod handled;
+pub(super) mod positions;
 pub(super) mod topic;
 mod waiting;
 pub(super) mod writer;

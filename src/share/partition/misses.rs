@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{SharePartition, SharePartitionState};
 use crate::error::{Error, Result};
+use crate::log::Log;
 use crate::share::redrive_tracking_group_id;
 use crate::share::settings::rules::GroupRules;
 use crate::topic::Miss;
@@ -33,7 +34,14 @@ impl SharePartition {
 
     #[cold]
     fn drop_deleted_records(&self, state: &mut SharePartitionState, log_start: Offset) {
-        for unfinished in state.in_flight.unfinished_ranges(0..log_start) {
+        let mut missed = state.in_flight.unfinished_ranges(0..log_start);
+        // Retention holds the letters of such a topic, but deletes its other records, which no redrive has finished.
+        let holds_letters = |log: &&Log| self.reader_name().is_none() && log.config().get_retention_share_hold();
+        if let Some(log) = self.partition.opened_log().filter(holds_letters) {
+            let parts = missed.into_iter().flat_map(|offsets| log.deleted_within(offsets));
+            missed = parts.filter(|part| part.cause == MissCause::DeleteRecords).map(|part| part.offsets).collect();
+        }
+        for unfinished in missed {
             let count = self.partition.count_deleted_unread(self.reader_name(), unfinished);
             state.deleted_unfinished_count += count;
             state.has_unwritten_miss |= 0 < count;
