@@ -187,7 +187,12 @@ impl<'a> SpaceGoal<'a> {
     }
 
     pub(super) fn is_met(&self) -> bool {
-        self.request.total_bytes(self.usage) <= self.ceiling
+        self.is_met_without(0)
+    }
+
+    /// Returns whether the goal is met once `freed_bytes` more are freed.
+    pub(super) fn is_met_without(&self, freed_bytes: u64) -> bool {
+        self.request.total_bytes(self.usage).saturating_sub(freed_bytes) <= self.ceiling
     }
 
     /// Returns how many bytes are worth freeing. They leave a twentieth of the limit, so that the next write need not free more.

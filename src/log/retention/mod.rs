@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`delete_segments`] | deletion by age, by size and on request |
+//! | [`eviction`] | what `drop-oldest` deletes next |
 //! | [`history`] | what was deleted and why, for detecting the loss of unread records |
 //! | [`segment_size`] | how early a segment rolls, so that limits can be kept |
 //! | [`spool`] | the mark of a log whose records the application deletes itself |
@@ -19,6 +20,7 @@
 //! The log starts at either the old or the new log start offset. The next open deletes any segment files that remain below it.
 
 pub(super) mod delete_segments;
+pub(super) mod eviction;
 pub(super) mod history;
 mod segment_size;
 mod spool;

@@ -6,7 +6,7 @@ use super::Partition;
 use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
 use crate::collections::HashMap;
 use crate::error::Result;
-use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
+use crate::log::{Log, OldestPart, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, OnceLock, Weak};
 use crate::topic::topic_name::is_internal;
 use crate::types::{Offset, Timestamp, whole_millis};
@@ -101,16 +101,18 @@ impl Partition {
         self.fail_if_topic_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
     }
 
-    /// Returns the partition's oldest segment, if it may be deleted to free space. The active segment qualifies only if
-    /// `evict_active_segment` is set and the log has no other segment.
-    pub(in crate::topic) fn oldest_evictable_segment(&self, evict_active_segment: bool) -> Option<OldestSegment> {
-        self.log().ok()?.oldest_evictable_segment(evict_active_segment, self.clock.now())
+    /// See [`Log::oldest_evictable_part`].
+    pub(in crate::topic) fn oldest_evictable_part(
+        &self,
+        previous: Option<OldestPart>,
+        may_trim: bool,
+    ) -> Option<OldestPart> {
+        self.log().ok()?.oldest_evictable_part(previous, may_trim, self.clock.now())
     }
 
-    /// Removes a segment that [`oldest_evictable_segment`](Partition::oldest_evictable_segment) returned. The caller must wake the waiters
-    /// after releasing its locks.
-    pub(in crate::topic) fn remove_oldest(&self, oldest: OldestSegment) -> Result<RetentionStats> {
-        self.fail_if_topic_deleted(self.log()?.remove_oldest_segment(oldest, self.clock.now()))
+    /// Deletes the records up to the end of `part`, and returns the bytes freed. The caller must wake the waiters after releasing its locks.
+    pub(in crate::topic) fn evict(&self, part: OldestPart) -> Result<u64> {
+        self.fail_if_topic_deleted(self.log()?.evict(part, self.clock.now()))
     }
 
     /// Removes the state of idempotent producers that have been idle for at least `idle_max` at `now`, and returns
