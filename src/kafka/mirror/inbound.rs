@@ -34,7 +34,7 @@ use crate::log::Records;
 use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Miss, Partition, Patience, Topic, none_if_unknown};
+use crate::topic::{FetchOptions, Miss, Partition, Topic, none_if_unknown};
 use crate::types::{ConsumedRecord, Durability, MissCause, Offset, Timestamp, TopicPartition};
 
 /// The record header that holds the next offset to read on the cluster.
@@ -624,9 +624,7 @@ impl PartitionCopy {
             let reason = "the copied records cannot be encoded as one batch";
             Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed)
         })?;
-        let Err(error) = self.partition.admit_and_append_batch(batch, Acks::Leader, Patience::Evict) else {
-            return Ok(());
-        };
+        let Err(error) = self.partition.append_batch(batch, Acks::Leader) else { return Ok(()) };
         // A topic that became compacted later still has its records without a key, until compaction removes them. They
         // bypass the validation that producers get, unless that validation also has to remove reserved headers.
         let log = self.partition.log()?;
@@ -636,7 +634,7 @@ impl PartitionCopy {
         if !lacks_key || log.config().reserves_job_headers() {
             return Err(error);
         }
-        self.partition.admit(batch, Patience::Evict)?;
+        self.partition.admit(batch)?;
         let appended = self.partition.append(batch, Durability::Os, false);
         self.partition.wake_waiters();
         appended.map(drop)

@@ -73,23 +73,13 @@ impl Partition {
     ///
     /// The batch may be in the log after [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io).
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
-        self.admit_and_append_batch(batch, acks, Patience::Free)
-    }
-
-    /// Like [`append_batch`](Partition::append_batch), but a full store may do what `patience` allows.
-    pub(crate) fn admit_and_append_batch(
-        self: &Arc<Self>,
-        batch: &[u8],
-        acks: Acks,
-        patience: Patience<'_>,
-    ) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
         let topics = self.flusher.reclaimer.topics(); // a read-only directory has none, and refuses the append itself
         topics.iter().filter(|_| self.flusher.reclaimer.is_behind()).for_each(|topics| topics.make_room());
         let appended = self.validate_and_append(&mut batch.to_vec(), false, None, |checked| {
-            self.admit(checked, patience)?;
+            self.admit(checked)?;
             let mut append = || self.append(checked, Durability::Os, synced_by_caller);
             match &topics {
                 Some(topics) => topics.retry_on_full_disk(append),
@@ -137,10 +127,10 @@ impl Partition {
     }
 
     /// Has the store admit an encoded batch for this partition.
-    pub(crate) fn admit(self: &Arc<Self>, batch: &[u8], patience: Patience<'_>) -> Result<()> {
+    pub(crate) fn admit(self: &Arc<Self>, batch: &[u8]) -> Result<()> {
         let Some(topics) = self.flusher.reclaimer.topics() else { return Ok(()) };
         topics
-            .admit(SpaceRequest::for_batch(self, batch), patience)
+            .admit(SpaceRequest::for_batch(self, batch), Patience::Free)
             .map_err(|refusal| refusal.report().in_partition(self.name()))
     }
 
