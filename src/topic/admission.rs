@@ -463,8 +463,14 @@ impl Topics {
 
     /// Checks the first invariant. Call it when all logs are closed.
     pub(super) fn check_accounting(&self) {
-        let partitions = self.all_partitions();
-        let sizes = partitions.iter().filter_map(|partition| Some(partition.opened_log()?.size()));
-        debug_assert_eq!(self.disk_usage().bytes(), sizes.sum::<u64>(), "the counted bytes differ from the logs");
+        debug_assert_eq!(
+            self.disk_usage().bytes(),
+            self.bytes_of_open_logs(),
+            "the counted bytes differ from the logs"
+        );
+    }
+
+    pub(super) fn bytes_of_open_logs(&self) -> u64 {
+        self.all_partitions().iter().filter_map(|partition| Some(partition.opened_log()?.size())).sum()
     }
 }

@@ -175,6 +175,11 @@ impl DiskUsage {
         self.eviction_lock.lock()
     }
 
+    /// Replaces the total. No log may be changing.
+    pub(crate) fn set_bytes(&self, bytes: u64) {
+        self.bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Adds `bytes` to the total.
     pub(in crate::log) fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
