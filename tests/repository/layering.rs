@@ -139,7 +139,7 @@ fn state_machine_of_jobs_has_no_locks_clock_or_files() {
 
 /// Each entry has a name that a decision about `store.max.bytes` needs, and the files that may use it.
 const ADMISSION: &[(&str, &[&str])] = &[
-    ("counted_bytes()", &["log/retention/usage.rs", "topic/admission.rs"]),
+    (".counted_bytes()", &["log/retention/usage.rs", "topic/admission.rs"]),
     ("has_unused_bytes(", &["log/retention/usage.rs", "log/journal/shared.rs"]),
     ("get_store_full_policy()", &["topic/admission.rs"]),
     ("StoreFull { used, limit })", &["topic/admission.rs"]),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use thalweg::{Broker, TopicPartition};
+use thalweg::{Broker, BrokerConfig, TopicPartition};
 
 use super::application;
 use super::client::{Ui, between};
@@ -108,4 +108,31 @@ fn pages_and_health_show_missed_records_as_text() {
     assert!(output.status.success() && report["healthy"] == true && report["missed_record_count"] == 6, "{output:?}");
     assert_eq!(report["missed_records"][0]["cause"], "delete_records");
     assert!(String::from_utf8_lossy(&output.stderr).contains("offsets 1 to 6 of orders-0"), "{output:?}");
+}
+
+#[test]
+#[cfg(unix)]
+fn overview_and_health_show_a_full_store_until_it_has_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().store_max_bytes(Some(1 << 20))).unwrap();
+    let mails = broker.queue("mails").unwrap();
+    let push = || mails.job(vec![7; 100_000]).push().wait();
+    while push().is_ok() {}
+    let page = Ui::start(dir.path(), &[]).page_with("/", "id=\"refused\"");
+    assert!(page.contains("jobs in mails take") && page.contains("run workers"), "{page}");
+
+    let health = |flags: &[&str]| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        let output = command.arg("-d").arg(dir.path()).args(flags).arg("health").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    let [line, warnings] = health(&[]);
+    assert!(line.contains("the store is full, and has refused 1 write"), "{line}");
+    assert!(warnings.contains("jobs in mails take"), "{warnings}");
+
+    mails.purge().unwrap();
+    push().unwrap();
+    let report: serde_json::Value = serde_json::from_str(&health(&["--json"])[0]).unwrap();
+    assert!(report["refused_writes"]["count"] == 1 && report["refused_writes"]["store_full"] == false, "{report}");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use thalweg::queue::{End, JobStatus, Priority, QueueConfig, Recurrence};
 use thalweg::serialization::{StringDeserializer, StringSerializer};
-use thalweg::{Broker, ErrorKind};
+use thalweg::{Broker, BrokerConfig, ConnectionConfig, ErrorKind};
 
 use super::{LONG, Pair};
 use crate::support::{WakeCounter, block_on, eventually};
@@ -301,4 +301,14 @@ fn workers_can_wait_for_jobs_after_other_requests_have_reached_their_limit() {
     assert_eq!(mails.len().unwrap(), 0); // the owner has now read the worker's request
     pair.broker.queue("mails").unwrap().job("to: ann").push().wait().unwrap();
     assert_eq!(block_on(take).unwrap().unwrap().value(), b"to: ann");
+}
+
+#[test]
+fn chain_of_connected_workers_drains_a_full_store() {
+    let pair = Pair::with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), ConnectionConfig::new());
+    let uploads = pair.connection.queue_with("uploads", QueueConfig::new().max_attempts(1)).unwrap();
+    let thumbnails = pair.connection.queue("thumbnails").unwrap();
+    let count = std::iter::repeat_with(|| uploads.job([7; 40_000]).push().wait()).take_while(Result::is_ok).count();
+    uploads.work_until_empty(1, |job| thumbnails.job(job.value()).push().wait().map(drop)).unwrap();
+    assert_eq!((thumbnails.len().unwrap(), pair.broker.dead_letters("uploads").unwrap().len()), (count as u64, 0));
 }

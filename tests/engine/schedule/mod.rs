@@ -537,6 +537,7 @@ fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
     assert_eq!(values(broker), expected);
 }
 
+/// Defends D41.
 #[test]
 fn scheduled_records_that_fill_the_store_arrive_when_due() {
     let (disk, store) = (SimulatedDisk::new(), TestDir::new());

@@ -79,10 +79,12 @@ impl SimulatedDir {
 
     /// Advances the clock in steps of 100 ms, so that timers fire on time.
     pub(crate) fn advance(&self, broker: &Broker, time: Duration) {
-        let step = Duration::from_millis(100);
-        let end = self.clock().timestamp() + time.as_millis() as i64;
-        while self.clock().timestamp() < end {
-            self.clock().advance(step.min(Duration::from_millis((end - self.clock().timestamp()) as u64)));
+        // Each reading advances the clock slightly, so the steps must not depend on what it shows.
+        let mut left = time;
+        while !left.is_zero() {
+            let step = left.min(Duration::from_millis(100));
+            left -= step;
+            self.clock().advance(step);
             Background::of(broker).run_timers();
         }
     }

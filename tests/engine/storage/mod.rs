@@ -6,6 +6,7 @@ mod compaction;
 mod disk_reserve;
 mod durability;
 mod failed_writes;
+mod full_queues;
 mod full_store;
 mod io_counts;
 #[cfg(all(unix, not(thalweg_portable)))]

@@ -220,13 +220,13 @@ fn drop_oldest_policy_evicts_oldest_records_across_topics() {
     assert!(log_start(&broker, "old") > 0);
     assert_eq!((log_start(&broker, "new"), log_start(&broker, "compacted")), (0, 0));
     assert_eq!(held.decode(true).unwrap().len(), 30, "fetched data should stay readable");
-    // The old topic's active segment stays while other topics have sealed segments to evict.
+    // The old topic's active segment goes before any newer record does.
     for number in 0..300 {
         send(&producer, "new", 300_000 + number).unwrap().wait().unwrap();
         assert!(broker.stats().bytes <= LIMIT);
+        assert!(log_start(&broker, "new") == 0 || log_start(&broker, "old") == 30);
     }
-    let old = broker.partition(&TopicPartition::new("old", 0)).unwrap();
-    assert!(log_start(&broker, "new") > 0 && old.log_start().unwrap() < old.log_end().unwrap());
+    assert!(log_start(&broker, "new") > 0);
     assert_eq!(log_start(&broker, "compacted"), 0);
     let starts = topics.map(|topic| log_start(&broker, topic));
     broker.close().unwrap();
@@ -235,7 +235,7 @@ fn drop_oldest_policy_evicts_oldest_records_across_topics() {
 }
 
 #[test]
-fn drop_oldest_policy_evicts_active_segment_as_last_resort() {
+fn drop_oldest_policy_trims_an_active_segment_that_is_most_of_the_store() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     for topic in ["a", "b"] {
@@ -248,13 +248,64 @@ fn drop_oldest_policy_evicts_active_segment_as_last_resort() {
         send(&producer, "b", 1000 + count).unwrap().wait().unwrap();
         count += 1;
     }
-    assert_eq!(
-        (log_start(&broker, "a"), log_start(&broker, "b")),
-        (1, count - 1),
-        "evicting one segment does not leave enough headroom"
-    );
+    assert_eq!(log_start(&broker, "a"), 1);
+    assert!((1..count / 10).contains(&log_start(&broker, "b")), "only the headroom should be freed");
     send(&producer, "a", 1).unwrap().wait().unwrap();
     assert_eq!(broker.partition(&TopicPartition::new("a", 0)).unwrap().log_end().unwrap(), 2);
+}
+
+#[test]
+fn drop_oldest_policy_trims_the_segments_from_before_the_limit_by_age() {
+    let (disk, store, limit) = (SimulatedDisk::new(), TestDir::new(), 2 << 20);
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 3, no_fsync().retention(None)).unwrap();
+    // The partitions take turns, so a record's offset tells its age.
+    let send_rounds = |broker: &Broker, partitions, rounds: std::ops::Range<i64>| {
+        let producer = unbatched_producer(broker, Duration::ZERO);
+        for (round, partition) in rounds.flat_map(|round| (0..partitions).map(move |partition| (round, partition))) {
+            let record = ProducerRecord::new("t", &[7; 1000]).partition(partition).timestamp(round);
+            producer.send(record).unwrap().wait().unwrap();
+        }
+    };
+    let starts = |broker: &Broker| [0, 1, 2].map(|number| broker.partition(&tp(number)).unwrap().log_start().unwrap());
+    send_rounds(&broker, 3, 0..800);
+    broker.close().unwrap();
+
+    let config = limited(StoreFullPolicy::DropOldest).store_max_bytes(Some(limit));
+    let broker = disk.open_broker(store.dir.path(), config.clone()).unwrap();
+    send_rounds(&broker, 1, 800..801);
+    let trimmed = starts(&broker);
+    assert!(trimmed.iter().all(|start| (130..230).contains(start)), "{trimmed:?}");
+    assert!((limit * 9 / 10..limit).contains(&broker.stats().bytes));
+    disk.kill_broker(broker);
+
+    // The quiet partitions lose their old records before the busy one loses a new record.
+    let broker = disk.open_broker(store.dir.path(), config).unwrap();
+    assert_eq!(starts(&broker), trimmed);
+    send_rounds(&broker, 1, 801..2400);
+    let [busy, quiet, _] = starts(&broker);
+    assert!(busy <= 801 && 650 < quiet, "{busy} {quiet}");
+}
+
+#[test]
+fn tombstones_of_a_table_far_above_its_limit_reuse_the_reserve_that_they_free() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().cleanup_policy(CleanupPolicy::Compact));
+    let (producer, key) = (broker.producer(ProducerConfig::new()).unwrap(), |number: u32| format!("{number:036}"));
+    for number in 0..4000 {
+        producer.send(ProducerRecord::new("t", &[7; 300]).key(&key(number))).unwrap().detach();
+    }
+    producer.close().unwrap();
+    broker.compact_now().unwrap();
+    let limit = broker.stats().bytes / 2;
+    broker.close().unwrap();
+    in_virtual_time(move || {
+        let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(limit)));
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for number in 0..2000 {
+            producer.send(ProducerRecord::tombstone("t", &key(number))).unwrap().wait().unwrap();
+        }
+    });
 }
 
 #[test]
