@@ -11,7 +11,7 @@ use super::store::WINDOW_BYTES;
 use super::tracker::Tracker;
 use crate::collections::{SharedSort, SortedMap};
 use crate::error::Result;
-use crate::sync::{Arc, LockRank, Ranked};
+use crate::sync::{Arc, LockRank, Ranked, count_rare_path};
 use crate::topic::OutcomeScope;
 use crate::wait::WakeDeferringMutex;
 
@@ -108,6 +108,8 @@ impl Choice {
 
     /// Continues after the failure of a queue, and returns the first error.
     fn give_up(&self, trackers: &[Arc<Tracker>]) -> Result<()> {
+        count_rare_path("a full store gives up outcomes", || self.outcomes.iter().any(|it| !it.is_empty()));
+        count_rare_path("a full store gives up windows", || self.windows.iter().any(|it| !it.is_empty()));
         let mut result = Ok(());
         for ((tracker, outcomes), windows) in trackers.iter().zip(&self.outcomes).zip(&self.windows) {
             if !outcomes.is_empty() {

@@ -20,7 +20,7 @@ use crate::share::partition::reader::BufferedRecordReader;
 use crate::share::partition::{SharePartition, SharePartitionState, micros};
 use crate::share::queue::{DeadJob, DeathRecord};
 use crate::share::settings::rules::GroupRules;
-use crate::sync::{Arc, RankedGuard};
+use crate::sync::{Arc, RankedGuard, count_rare_path};
 use crate::topic::{FetchOptions, Partition, Patience, Refusal, SpaceRequest, Topic, WriteKind};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 use crate::wait::contain_panic;
@@ -116,6 +116,7 @@ impl SharePartition {
                         tracing::warn!(group, %partition, "cannot write a dead letter; it will be retried: {error}");
                     }
                     state.dead_letter_failure = Some((error, self.now() + micros(DEAD_LETTER_RETRY_DELAY)));
+                    count_rare_path("a dead job waits for room", || state.do_letters_wait_for_room());
                     // The jobs behind these records could otherwise not free the space that the letters wait for.
                     if state.do_letters_wait_for_room() && state.in_flight.pass_on_turns_of_dead() {
                         self.wake_members_soon(&mut state);

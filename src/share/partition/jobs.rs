@@ -11,7 +11,7 @@ use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery,
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
 use crate::share::state::record::Update;
 use crate::share::wakeups::DeferredWakeups;
-use crate::sync::Arc;
+use crate::sync::{Arc, count_rare_path};
 use crate::topic::PendingWrite;
 use crate::types::{MissCause, Offset};
 
@@ -221,6 +221,7 @@ impl SharePartition {
         let backlog = state.in_flight.backlog(log_end);
         if let Some(error) = &unwritten {
             let dead = state.in_flight.offsets_to_archive().take_while(|(offset, ..)| *offset < end);
+            count_rare_path("a purge drops a dead job without its letter", || true);
             let without_letter = dead.filter(|(.., has_letter)| !has_letter).map(|(offset, ..)| offset);
             self.report_dropped(without_letter, MissCause::PurgeOnFullDisk, error);
         }

@@ -33,7 +33,7 @@ features! {
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
-        CompactedQueue DeletedQueue OwnAttempts RunNow;
+        CompactedQueue DeletedQueue OwnAttempts RunNow FollowUps;
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
         Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
 }
@@ -78,8 +78,9 @@ pub(crate) struct Plan {
     pub(crate) fetch_bytes_max: usize,
     pub(crate) fetch_crosses_segments: bool,
     pub(crate) retention_interval: Duration,
-    /// The last process has no such limit.
     pub(crate) store_bytes_max: Option<u64>,
+    /// Whether the last process has that limit too.
+    keeps_store_limit: bool,
     pub(crate) store_full_policy: &'static str,
     pub(crate) segment_bytes: u64,
     pub(crate) partitions: i32,
@@ -118,6 +119,10 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
         features.insert(AlteredTopics); // maps suit only some settings
     }
     features.extend((has_jobs && one_in(4)).then_some(StoreLimit));
+    if has_jobs && features.contains(&StoreLimit) {
+        // An outage fills the store with letters and outcomes, and workflows and delays with jobs that need room to finish.
+        features.extend(pick::<&[Feature]>(&[&[], &[Outage, Redrive], &[FollowUps], &[Delays, KeyWindows]]));
+    }
     features.extend(scenario.focus);
     if scenario.is_on_real_disk {
         features.retain(|feature| !FAULTS.contains(feature) || [Closes, ClockJumps, LinkedCopies].contains(feature));
@@ -187,7 +192,10 @@ impl Plan {
             has_jobs,
             pace: if needs_time { pick(&[3, 6]) } else { pick(&[1, 1, 3]) },
             endings,
-            lowered_caps_eighths: if has(Feature::MappedAppends) || has(Feature::Journal) {
+            lowered_caps_eighths: if [Feature::MappedAppends, Feature::Journal, Feature::StoreLimit]
+                .into_iter()
+                .any(has)
+            {
                 pick(&[4, 8, 8])
             } else {
                 pick(&[0, 4, 4, 8, 8])
@@ -219,6 +227,7 @@ impl Plan {
                 false => &[1000, 2000, 30_000],
             }),
             store_bytes_max: has(Feature::StoreLimit).then(|| pick(&[6000, 20_000])),
+            keeps_store_limit: one_in(2),
             store_full_policy: pick(&["refuse", "refuse", "block", "drop-oldest"]),
             segment_bytes: pick(&[1024, 4096, 32_768]),
             partitions: pick(&[1, 2, 3]),
@@ -261,7 +270,7 @@ impl Plan {
             .fetch_max_bytes(self.fetch_bytes_max)
             .fetch_cross_segments(self.fetch_crosses_segments)
             .log_retention_check_interval(self.retention_interval)
-            .store_max_bytes(self.store_bytes_max.filter(|_| has_successor))
+            .store_max_bytes(self.store_limit(has_successor))
             .replica_close_timeout(REPLICA_CLOSE_TIMEOUT)
             .replica_interval(self.replica_interval)
             .replica_retention(self.replica_retention)
@@ -279,6 +288,11 @@ impl Plan {
             .group_consumer_session_timeout(SHORT_SESSION)
             .group_consumer_min_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
             .group_consumer_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
+    }
+
+    /// Returns the `store.max.bytes` of a process.
+    pub(crate) fn store_limit(&self, has_successor: bool) -> Option<u64> {
+        self.store_bytes_max.filter(|_| has_successor || self.keeps_store_limit)
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use thalweg::scheduler::{reach, thread};
-use thalweg::{Error, ErrorKind, FetchOptions, TopicPartition};
+use thalweg::scheduler::thread;
+use thalweg::{FetchOptions, TopicPartition};
 
 use super::Actors;
 use super::jobs::QUEUE;
@@ -31,9 +31,6 @@ const INTERNAL_BYTES_MAX: u64 = 12_000;
 /// The size of a batch with one record, without its key and value.
 const BATCH_OVERHEAD_BYTES: u64 = 75;
 
-/// The most bytes of a job with its headers, and of the changes of state that it causes.
-const JOB_BYTES_MAX: u64 = 1000;
-
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
@@ -48,6 +45,7 @@ impl Actors<'_> {
         let process = self.process;
         for round in (0_u32..).take_while(|_| process.phase() < Phase::Closing) {
             self.inspect_replica();
+            self.check_store_bound();
             if round % 2 == 0 && process.plan.has_any(&[Feature::Retention, Feature::Compaction, Feature::StoreLimit]) {
                 self.inspect_retention();
             }
@@ -68,6 +66,9 @@ impl Actors<'_> {
             // Settling can take minutes, in which little changes.
             let is_quiet =
                 process.phase() == Phase::Settling && process.phase_start().time + QUIET_TIME < process.now().time;
+            if is_quiet && self.has_store_limit() {
+                process.models().jobs.recurring.stop_attending(); // nobody sees whether the store has room for an occurrence
+            }
             thread::sleep(if is_quiet { QUIET_TIME } else { Duration::from_millis(250) });
         }
     }
@@ -87,7 +88,7 @@ impl Actors<'_> {
     }
 
     /// Returns a whole log, and its size while it had that start.
-    fn measure_log(&self, place: Place) -> Option<(Read, u64)> {
+    pub(super) fn measure_log(&self, place: Place) -> Option<(Read, u64)> {
         let empty = Read::new(place, self.process.now(), false, 0);
         let log = self.broker.partition(&partition_name(place)).ok()?;
         let (read, size) = (read_to_end(&log, empty).ok()?, log.size().ok()?);
@@ -193,101 +194,5 @@ impl Actors<'_> {
             }
         }
         Some(sizes.values().sum::<u64>() + marker_bytes)
-    }
-
-    pub(super) fn has_store_limit(&self) -> bool {
-        self.has_successor && self.process.plan.store_bytes_max.is_some()
-    }
-
-    /// Returns whether the store is so full that a job may not fit.
-    fn may_lack_room_for_job(&self) -> bool {
-        self.has_store_limit() && {
-            let bytes = self.broker.stats().bytes;
-            self.note_store_usage(bytes);
-            self.process.plan.store_bytes_max < Some(bytes + JOB_BYTES_MAX)
-        }
-    }
-
-    /// Returns whether `error` says that the store is full, and its numbers show that.
-    pub(super) fn is_refusal_of_job(&self, error: &Error) -> bool {
-        let ErrorKind::StoreFull { used, limit, .. } = error.kind() else { return false };
-        reach("a full store refuses a job");
-        self.process.models().jobs.on_full_store(self.process.now());
-        self.has_store_limit() && *limit < used + JOB_BYTES_MAX
-    }
-
-    /// Returns whether a call that brings the store to `bytes` may find it full, and tells the model that it may then evict.
-    pub(super) fn note_store_usage(&self, bytes: u64) -> bool {
-        let is_nearly_full = self.process.plan.store_bytes_max.is_some_and(|limit| limit < bytes + limit / 2);
-        is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
-        if let Some(limit) = self.process.plan.store_bytes_max {
-            self.process.models().space.count_write(limit < bytes + limit / 5);
-        }
-        is_nearly_full
-    }
-
-    /// Makes a call that sends at most `bytes` bytes to `topic`, and checks that `store.max.bytes` refuses it if and only if it must.
-    pub(super) fn with_store_limit(
-        &self,
-        topic: usize,
-        bytes: usize,
-        is_tombstone: bool,
-        send: impl FnOnce() -> thalweg::Result<()>,
-    ) -> thalweg::Result<()> {
-        let Some(limit) = self.process.plan.store_bytes_max.filter(|_| self.has_successor) else { return send() };
-        let (start, before) = (self.process.now(), self.broker.stats());
-        let is_nearly_full = self.note_store_usage(before.bytes + bytes as u64);
-        let given_up_before = if is_nearly_full { self.bytes_given_up() } else { 0 };
-        let (result, after) = (send(), self.broker.stats());
-        match result.as_ref().map_err(Error::kind) {
-            Ok(()) => {
-                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
-                let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
-                let freed_bytes = after.appended_bytes.wrapping_sub(after.bytes);
-                let fits_in_reserve = || is_tombstone && self.process.models().space.admit_tombstone(freed_bytes);
-                assert!(
-                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic || fits_in_reserve(),
-                    "a record is accepted at {} bytes of store.max.bytes",
-                    before.bytes
-                );
-            }
-            Err(ErrorKind::StoreFull { used, .. }) => {
-                reach("a full store refuses a record");
-                // Other senders can take the space that this call has freed, and give up more.
-                let given_up = given_up_before.min(self.bytes_given_up());
-                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
-                assert!(
-                    given_up < limit / 3 + bytes as u64
-                        || has_freed
-                        || self.process.is_disturbed(Need::Everything, start),
-                    "a record is refused although {given_up} of {used} bytes are given up"
-                );
-            }
-            Err(_) => {}
-        }
-        result
-    }
-
-    /// Returns the bytes that are below the start of their log, or that `retention.bytes` gives up.
-    fn bytes_given_up(&self) -> u64 {
-        let (process, mut given_up) = (self.process, 0);
-        for (read, size) in self.places().filter_map(|place| self.measure_log(place)) {
-            let settings: Vec<_> = process.models().logs.topics.settings_since(read.place.0, read.start).collect();
-            // A segment keeps the size that an earlier setting has allowed.
-            let topics = &process.models().logs.topics;
-            let segment_bytes =
-                topics.settings_since(read.place.0, Default::default()).map(|it| it.segment_bytes).max();
-            let kept = settings
-                .iter()
-                .map(|it| it.retention_bytes.map_or(size, |limit| limit + segment_bytes.unwrap_or(0)))
-                .max();
-            // A segment is not trimmed if it has transactions, or while its log is being compacted.
-            let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
-            let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
-            // Retention deletes no record that still waits for its sync.
-            let excess = size.saturating_sub(kept.unwrap_or(size)).min(read.bytes() as u64);
-            given_up += deleted.max(excess);
-        }
-        given_up
     }
 }

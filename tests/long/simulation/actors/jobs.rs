@@ -217,15 +217,7 @@ impl Actors<'_> {
     }
 
     fn push(&self, queue: &Queue) -> Option<()> {
-        let (process, plan) = (self.process, &self.process.plan);
-        while plan.has(ClockJumps) && process.models().jobs.has_earlier_push_near(timestamp()) {
-            // If that job is lost, and this one got its offset in the same millisecond, it would get its id too (D27).
-            thread::sleep(Duration::from_millis(10));
-        }
-        if plan.has(Recurring) && timestamp() % RECURRENCE_MS == 0 {
-            // If this job were lost, a missed occurrence could get its offset with the same time, and thus its id.
-            thread::sleep(Duration::from_millis(1));
-        }
+        let plan = &self.process.plan;
         let options = JobOptions {
             key: plan.pick(&[UniqueKeys, KeyWindows, Replacement]).filter(|_| !one_in(3)).map(
                 |feature| match feature {
@@ -246,6 +238,20 @@ impl Actors<'_> {
                 false => timestamp() + pick(&[-3000, 0, 100, 1000, 5000]),
             }),
         };
+        self.push_with(queue, options)?.ok()
+    }
+
+    /// Returns an error if the store is full, or if the queue is being deleted.
+    pub(super) fn push_with(&self, queue: &Queue, options: JobOptions) -> Option<thalweg::Result<()>> {
+        let (process, plan) = (self.process, &self.process.plan);
+        while plan.has(ClockJumps) && process.models().jobs.has_earlier_push_near(timestamp()) {
+            // If that job is lost, and this one got its offset in the same millisecond, it would get its id too (D27).
+            thread::sleep(Duration::from_millis(10));
+        }
+        if plan.has(Recurring) && timestamp() % RECURRENCE_MS == 0 {
+            // If this job were lost, a missed occurrence could get its offset with the same time, and thus its id.
+            thread::sleep(Duration::from_millis(1));
+        }
         let number = process.models().jobs.begin_push(options, process.now());
         let mut job = queue.job(number.to_string()).priority(options.priority);
         if plan.sometimes(ForwardedTraces, 8) {
@@ -275,7 +281,11 @@ impl Actors<'_> {
         let start = process.now();
         let pushed = match process.try_call(Need::Queue, format!("push job#{number}{options}"), is_expected, push)? {
             Ok(pushed) => pushed,
-            Err(error) => return is_full(&error).then(|| process.models().jobs.reject_push(number)),
+            Err(error) if is_full(&error) => {
+                process.models().jobs.reject_push(number);
+                return Some(Ok(()));
+            }
+            Err(error) => return Some(Err(error)),
         };
         if pushed.is_duplicate {
             process.models().jobs.check_duplicate_push(number, pushed.id, process.now());
@@ -284,7 +294,7 @@ impl Actors<'_> {
             process.models().jobs.check_stored_push(number, pushed.id, process.now());
             process.models().replica.on_change(QUEUE, Span { start, end: process.now() });
         }
-        Some(())
+        Some(Ok(()))
     }
 
     pub(super) fn operate_queue(&self, queue: &Queue, task: Feature) -> Option<()> {
@@ -385,11 +395,12 @@ impl Actors<'_> {
         let (process, plan, queue) = (self.process, &self.process.plan, self.queue.as_ref().unwrap());
         process.models().space.on_enforcement(process.now());
         self.set_paused(queue, false).unwrap();
-        self.push(queue).expect("D11: a push fails after the faults");
+        assert!(self.push(queue).is_some() || self.has_store_limit(), "D11: a push fails after the faults");
         if plan.has(Recurring) {
             let since = timestamp();
             self.wait_until_none(|| {
-                (!process.models().jobs.has_recurred(since..timestamp())).then(|| "the job does not recur".to_owned())
+                let has_recurred = process.models().jobs.has_recurred(since..timestamp());
+                (!has_recurred && !self.may_lack_room_for_job()).then(|| "the job does not recur".to_owned())
             });
             process.models().jobs.recurring.begin_removal();
             assert!(queue.remove_recurring(ENTRY).unwrap());
@@ -404,8 +415,8 @@ impl Actors<'_> {
             self.wait_for_jobs(queue);
         }
         let ids = process.models().jobs.ids();
-        self.check_state_shrinks(queue);
-        let letters = self.broker.dead_letters(QUEUE).unwrap();
+        let mut letters = self.check_state_shrinks(queue);
+        letters.extend(self.broker.dead_letters(QUEUE).unwrap());
         process.models().jobs.check_settled(&letters);
         self.check_purge_frees_space(queue);
         if plan.has(ShortRetention) && !process.clock().has_jumped_since(Moment::default()) {
@@ -418,6 +429,7 @@ impl Actors<'_> {
                 ids.iter().find(is_remembered).map(|job| format!("job#{} is still remembered", job.0))
             });
         }
+        self.check_empty_queue_accepts_job(queue);
     }
 
     /// Checks that jobs which are due in several hours free their space within minutes after a purge.
@@ -459,9 +471,18 @@ impl Actors<'_> {
         }
     }
 
-    /// Checks that the queue tracks no job, and frees the space of those that have finished.
-    fn check_state_shrinks(&self, queue: &Queue) {
+    /// Checks that the queue tracks no job, and frees the space of those that have finished. Under a limit, dead jobs can wait for
+    /// the room of earlier letters, so this discards the letters and returns them.
+    fn check_state_shrinks(&self, queue: &Queue) -> Vec<DeadLetter> {
+        let discarded = RefCell::new(Vec::new());
+        let collect = |letter: &DeadLetter| {
+            discarded.borrow_mut().push(letter.clone());
+            true
+        };
         self.wait_until_none(|| {
+            if self.has_store_limit() {
+                self.broker.discard(QUEUE, collect).unwrap();
+            }
             self.broker.enforce_retention().unwrap();
             let mut len = queue.len().unwrap();
             let partitions = queue.describe().unwrap().partitions;
@@ -482,5 +503,6 @@ impl Actors<'_> {
             };
             partitions.into_iter().find(holds_jobs).map(|state| format!("the queue still holds {len} jobs: {state:?}"))
         });
+        discarded.into_inner()
     }
 }

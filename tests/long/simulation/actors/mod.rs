@@ -14,6 +14,7 @@ mod producers;
 pub(crate) mod readers;
 pub(crate) mod replica;
 mod schedule;
+mod store_limit;
 mod transactions;
 mod workers;
 
@@ -46,16 +47,19 @@ pub(crate) struct Actors<'a> {
     takeover: Mutex<Option<Span>>,
     /// Whether another process follows, so that this one may be damaged for good.
     has_successor: bool,
+    /// The size of the store when this process has opened it.
+    bytes_at_open: u64,
 }
 
 impl<'a> Actors<'a> {
     /// Creates what is missing, and audits what earlier processes have left.
     pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, has_successor: bool) -> Self {
         let (stable_partitions, takeover) = (Mutex::new(process.plan.partitions), Mutex::default());
+        let (producer, queue, bytes_at_open) = (None, None, broker.stats().bytes);
         let mut actors =
-            Actors { process, broker, producer: None, queue: None, stable_partitions, takeover, has_successor };
+            Actors { process, broker, producer, queue, stable_partitions, takeover, has_successor, bytes_at_open };
         if actors.has_store_limit() {
-            actors.note_store_usage(broker.stats().bytes); // the previous process may have had no limit
+            actors.note_store_usage(bytes_at_open); // the previous process may have had no limit
         }
         if process.plan.has_logs {
             actors.audit_topics();

@@ -136,8 +136,14 @@ impl Actors<'_> {
             let input = self.read_whole_log(place, true).unwrap();
             self.wait_until_none(|| {
                 let copied = self.audit_copies().unwrap();
-                let skipped = input.numbers().find(|number| !copied.contains(number))?;
-                Some(format!("D25: record#{skipped} was not copied"))
+                let missing = Vec::from_iter(input.numbers().filter(|number| !copied.contains(number)));
+                // Copies are new data, and nothing deletes their input.
+                let bytes = self.broker.stats().bytes + 100 * missing.len() as u64;
+                let may_lack_room = self.has_store_limit() && self.note_store_usage(bytes);
+                missing
+                    .first()
+                    .filter(|_| !may_lack_room)
+                    .map(|skipped| format!("D25: record#{skipped} was not copied"))
             });
         }
     }

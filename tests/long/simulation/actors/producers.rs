@@ -284,7 +284,10 @@ impl Actors<'_> {
     pub(super) fn check_appends_resume(&self, producer: &Producer) {
         for place in self.places() {
             let sender = Sender { producer, acks: Acks::All, id: self.process.now(), transaction: None };
-            let (record, ack) = self.send(sender, place).expect("D11: a send fails after the faults");
+            let Some((record, ack)) = self.send(sender, place) else {
+                assert!(self.may_lack_room_for_job(), "D11: a send fails after the faults");
+                continue;
+            };
             record.confirm(self.process, || Ok(ack.wait().expect("D11: an append fails after the faults")));
         }
     }

@@ -97,7 +97,7 @@ impl Actors<'_> {
     pub(super) fn read_delivered(&self) -> Option<Vec<usize>> {
         let (process, read) = (self.process, self.read_whole_log(TARGET, false)?);
         let delivered: Vec<_> = read.numbers().collect();
-        let may_be_late = self.has_store_limit() || process.is_disturbed(Need::Nothing, read.start);
+        let may_be_late = process.is_disturbed(Need::Nothing, read.start);
         process.models().schedule.check(&delivered, read.start, process.now(), may_be_late);
         Some(delivered)
     }

@@ -13,10 +13,21 @@ use crate::executor::{block_on, timeout};
 use crate::history::Moment;
 use crate::models::faults::Need;
 use crate::models::jobs::answers::failure_reason;
-use crate::models::jobs::{Ending, JOB_TIMEOUT};
+use crate::models::jobs::{Ending, JOB_TIMEOUT, JobOptions};
 use crate::plan::Feature::*;
 use crate::process::{Phase, Process};
 use crate::random::{below, millis, one_in, pick};
+
+/// How long a job waits whose handler has found the store full.
+const POSTPONEMENT: Duration = Duration::from_secs(1);
+
+/// The call that runs a handler.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Runner {
+    Work,
+    WorkAsync,
+    Take,
+}
 
 /// One execution of the handler. Dropping it reports its end, even if the handler's future is dropped.
 struct Execution<'a> {
@@ -54,10 +65,10 @@ impl Actors<'_> {
                 self.take(queue)
             } else if is_async {
                 self.call_queue("work_async", || {
-                    block_on(queue.work_async(count, async |job| self.handle(job, true).await))
+                    block_on(queue.work_async(count, async |job| self.handle(job, Runner::WorkAsync).await))
                 })
             } else {
-                self.call_queue("work", || queue.work(count, |job| block_on(self.handle(job, false))))
+                self.call_queue("work", || queue.work(count, |job| block_on(self.handle(job, Runner::Work))))
             };
             self.add_workers(-(count as isize));
             if worked.is_none() || !takes {
@@ -76,7 +87,7 @@ impl Actors<'_> {
         let (process, start, mut job) = (self.process, self.process.now(), None);
         self.call_queue("take", || queue.take(Duration::from_secs(20)).map(|taken| job = taken))?;
         let job = job?;
-        let (id, end) = (job.id(), block_on(self.handle(&job, false)));
+        let (id, end) = (job.id(), block_on(self.handle(&job, Runner::Take)));
         let number = process.models().jobs.number_of(id)?;
         // A close, also that by a failed `work`, releases the job. Its acknowledgement is then ignored (D22).
         let may_be_released = job.is_cancelled() && process.is_disturbed(Need::Queue, start);
@@ -116,8 +127,19 @@ impl Actors<'_> {
         Some(Execution { process, number, start, ending: Ending::Interrupted })
     }
 
-    async fn handle(&self, job: &Delivery, is_async: bool) -> End {
-        let (process, plan) = (self.process, &self.process.plan);
+    /// Pushes the next job of a workflow, and returns the error with which the handler must fail. It blocks, so no async handler does this.
+    fn push_follow_up(&self, runner: Runner) -> Option<Error> {
+        let options = JobOptions { record_key: Some(below(2)), ..JobOptions::default() };
+        let error = self.push_with(self.queue.as_ref()?, options)?.err()?;
+        if runner == Runner::Work {
+            self.check_refusal_of_follow_up(&error);
+        }
+        Some(error).filter(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
+    }
+
+    async fn handle(&self, job: &Delivery, runner: Runner) -> End {
+        let (process, plan, is_async) = (self.process, &self.process.plan, runner == Runner::WorkAsync);
+        self.check_store_bound();
         let Some(mut execution) = self.begin_execution(job) else { return End::Postpone(JOB_TIMEOUT) };
         let is_settling = process.phase() == Phase::Settling;
         let mut time = millis(if is_settling { &[0, 10] } else { &[0, 0, 1, 100, 500, 2000] });
@@ -133,6 +155,12 @@ impl Actors<'_> {
             let jobs = &process.models().jobs;
             is_signalled.then(|| jobs.check_signal(execution.number, execution.start, process.now()));
             jobs.check_may_continue(execution.number, execution.start, is_signalled, is_async, asked);
+        }
+        let pushes = !is_stopped && !is_async && !is_settling && plan.sometimes(FollowUps, 2);
+        if let Some(refusal) = pushes.then(|| self.push_follow_up(runner)).flatten() {
+            reach("a handler finds the store full");
+            execution.ending = Ending::Postponed(POSTPONEMENT);
+            return End::Fail(refusal.to_string());
         }
         let postponed = Ending::Postponed(millis(&[0, 500, 500, 5000]));
         execution.ending = if is_stopped {

@@ -2,7 +2,7 @@
 
 use thalweg::Offset;
 use thalweg::admin::{MissCause, MissedRecords};
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{has_reached, reach};
 
 use super::faults::Faults;
 use super::logs::Logs;
@@ -94,7 +94,11 @@ pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, process_st
     for missed in missed {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
-            MissCause::PurgeOnFullDisk => plan.has(Feature::Purge) && plan.has(Feature::FullDisk),
+            MissCause::PurgeOnFullDisk => {
+                plan.has(Feature::Purge) && plan.has_any(&[Feature::FullDisk, Feature::StoreLimit])
+            }
+            MissCause::OutcomeWithoutSpace => has_reached("a full store gives up outcomes"),
+            MissCause::UniqueKeyWithoutSpace => has_reached("a full store gives up windows"),
             MissCause::ResultWithoutSpace => {
                 plan.has(Feature::Results) && (plan.has(Feature::StoreLimit) || faults.has_lacked_space())
             }

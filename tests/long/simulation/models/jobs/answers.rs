@@ -17,6 +17,11 @@ use crate::plan::Feature;
 /// The number of power cuts that a directory tells apart in a run that lowers it. Jobs that are older than those become unknown.
 const CRASHES_MAX_IF_LOWERED: usize = 3;
 
+/// Returns whether a full store may have ended the windows of keys.
+fn may_have_lost_windows() -> bool {
+    has_reached("a full store gives up windows")
+}
+
 /// Returns the error of a handler. Its end says what has gone wrong, as in a chain of causes.
 pub(crate) fn failure_reason(number: usize) -> String {
     format!("job {number} has failed{}: the connection was refused", ": another layer".repeat(15))
@@ -44,7 +49,7 @@ impl Jobs {
                     (self.jobs[other].cancelled, self.jobs[other].is_only_replaced) = (Some(now), true)
                 }
                 JobKey::Window(_) if job.status_before(pushed) == Some("done") && !job.may_be_cancelled => {
-                    panic!("job#{number} is stored during the window of job#{other}")
+                    assert!(may_have_lost_windows(), "job#{number} is stored during the window of job#{other}")
                 }
                 _ => {
                     let may_be_removed =
@@ -79,7 +84,8 @@ impl Jobs {
     fn may_have_freed_key(&self, job: &Job, now: Moment) -> bool {
         let has_window =
             matches!(job.options.key, Some(JobKey::Window(_))) && job.crashes == 0 && !self.is_disturbed(job);
-        self.may_be_dead(job, now) || !has_window && job.runs.iter().any(Run::has_succeeded)
+        self.may_be_dead(job, now)
+            || (!has_window || may_have_lost_windows()) && job.runs.iter().any(Run::has_succeeded)
     }
 
     /// Returns whether the jobs of the queue may have held as many keys as they are allowed since `since`.
@@ -227,7 +233,7 @@ impl Jobs {
         assert!(*status == JobStatus::Unknown, "D27: an invented id at the offset of job#{number} is {status}");
     }
 
-    /// Returns whether `queue.outcome.retention.ms` may have passed since a job has ended.
+    /// Returns whether `queue.outcome.retention.ms` may have passed since a job has ended, or a full store has shortened it.
     fn may_have_expired(&self, job: &Job, now: Moment) -> bool {
         let may_have_ended_unseen = job.may_be_cancelled || 0 < self.attempts_without_run(job);
         let earliest_end = job.runs.first().filter(|_| !may_have_ended_unseen).map_or(job.pushed, |run| run.start);
@@ -239,6 +245,7 @@ impl Jobs {
         let may_seem_old = clock.has_jumped_forward_since(earliest_end)
             || earliest_end < self.process_start && clock.has_jumped_since(earliest_end);
         self.environment.plan.has(Feature::ShortRetention) && (is_old || may_seem_old)
+            || has_reached("a full store gives up outcomes")
     }
 
     fn attempts_without_run(&self, job: &Job) -> usize {

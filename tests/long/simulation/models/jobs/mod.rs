@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use thalweg::Durability;
 use thalweg::queue::{JobId, Priority};
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{has_reached, reach};
 
 use self::recurring::Recurring;
 use super::clock::timestamp;
@@ -398,7 +398,8 @@ impl Jobs {
     pub(crate) fn end_purge(&mut self, start: Option<Moment>, now: Moment) {
         self.is_purging = false;
         self.end_removal(now);
-        if start.is_some_and(|start| !self.environment.faults.disturbs(Need::Queue, start)) {
+        let is_undisturbed = start.is_some_and(|start| !self.environment.faults.disturbs(Need::Queue, start));
+        if is_undisturbed && !has_reached("a purge drops a dead job without its letter") {
             self.dead_before_purge.iter().for_each(|number| self.jobs[*number].may_be_purged = false);
         }
         for job in self.jobs.iter_mut().filter(|job| job.stored.is_some() && job.stored < start) {
@@ -452,7 +453,7 @@ impl Jobs {
         let (may_lose_unsynced, is_synced) =
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
         let may_lose_jobs = may_lose_unsynced && !is_synced;
-        let may_lack_space = faults.has_lacked_space() || Some(self.process_start) < self.last_full_store;
+        let may_lack_space = faults.has_lacked_space();
         // A disk error can keep a process from leaving the files that tell its end from a power cut.
         let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
         let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);

@@ -29,10 +29,9 @@ impl Jobs {
         self.workers = self.workers.saturating_add_signed(count);
     }
 
-    /// Records that the store may have no room for a job, so that the recurring entry and the schedule may have to wait.
+    /// Records that the store may have no room for a job, so that the recurring entry may have to wait.
     pub(crate) fn on_full_store(&mut self, now: Moment) {
         self.last_full_store = Some(now);
-        self.jobs.iter_mut().filter(|job| job.options.due.is_some()).for_each(|job| job.wait = Duration::ZERO);
         self.recurring.interrupt();
     }
 

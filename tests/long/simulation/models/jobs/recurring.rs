@@ -58,6 +58,11 @@ impl Recurring {
         (self.is_declared, self.attended_since, self.stretch) = (true, Some((now, timestamp())), (now, timestamp()));
     }
 
+    /// Requires no further occurrences of this process.
+    pub(crate) fn stop_attending(&mut self) {
+        self.is_declared = false;
+    }
+
     pub(crate) fn begin_removal(&mut self) {
         (self.is_declared, self.first_declared) = (false, None);
     }

@@ -84,7 +84,6 @@ impl Jobs {
             Some(WaitReason::Scheduled { until }) => is_for_job && job.options.due == Some(*until),
             Some(WaitReason::Storage { error }) => {
                 plan.may_lower_caps() && plan.has(Feature::ClockJumps) && error.contains("before it was set back")
-                    || plan.has(Feature::StoreLimit) && error.contains("store.max.bytes")
             }
             Some(_) if is_paused => false,
             Some(WaitReason::NoWorker | WaitReason::WorkersBusy) => !is_for_job || job.status_before(start).is_none(),

@@ -1,0 +1,170 @@
+//! The rules of `store.max.bytes`: what a full store refuses, how large it gets, and that it drains (D41).
+
+use std::collections::BTreeMap;
+
+use thalweg::queue::Queue;
+use thalweg::scheduler::reach;
+use thalweg::{Error, ErrorKind, TopicPartition};
+
+use super::Actors;
+use super::jobs::QUEUE;
+use crate::models::faults::Need;
+use crate::models::jobs::JobOptions;
+use crate::plan::Feature;
+use crate::process::Phase;
+
+/// The most bytes of a job with its headers, and of the changes of state that it causes.
+const JOB_BYTES_MAX: u64 = 1000;
+
+/// What a store may have beyond 1.25 times its limit, and the same in a run that lowers all of the reserves.
+const BOUND_CONSTANT: u64 = 2 << 20;
+const BOUND_CONSTANT_IF_LOWERED: u64 = 12 << 10;
+
+impl Actors<'_> {
+    pub(super) fn has_store_limit(&self) -> bool {
+        self.store_limit().is_some()
+    }
+
+    fn store_limit(&self) -> Option<u64> {
+        self.process.plan.store_limit(self.has_successor)
+    }
+
+    /// Checks the bound of the manual. A store that a fault has left beyond it may only add the constant.
+    pub(super) fn check_store_bound(&self) {
+        let (process, Some(limit)) = (self.process, self.store_limit()) else { return };
+        let constant = if process.plan.lowers_all_caps() { BOUND_CONSTANT_IF_LOWERED } else { BOUND_CONSTANT };
+        let (bytes, bound) = (self.broker.stats().bytes, self.bytes_at_open.max(limit + limit / 4) + constant);
+        assert!(
+            bytes <= bound
+                || process.is_disturbed(Need::Everything, process.start)
+                || Phase::Closing <= process.phase(),
+            "D41: a store with a limit of {limit} bytes has {bytes}: {:?}",
+            self.topic_sizes()
+        );
+    }
+
+    fn topic_sizes(&self) -> BTreeMap<String, u64> {
+        let size_of =
+            |topic: &str, number| self.broker.partition(&TopicPartition::new(topic, number)).ok()?.size().ok();
+        let topics = self.broker.topics();
+        let sizes = topics.iter().map(|topic| {
+            let bytes = (0..topic.partitions()).filter_map(|number| size_of(topic.name(), number)).sum();
+            (topic.name().to_owned(), bytes)
+        });
+        sizes.collect()
+    }
+
+    /// Checks that what finished jobs have left behind keeps no push from succeeding. Only other records may fill the store.
+    pub(super) fn check_empty_queue_accepts_job(&self, queue: &Queue) {
+        let Some(limit) = self.store_limit() else { return };
+        // Windows of keys give way later than outcomes do.
+        let others_max = if self.process.plan.has(Feature::KeyWindows) { limit / 8 } else { limit / 2 - JOB_BYTES_MAX };
+        let options = JobOptions { record_key: Some(0), ..JobOptions::default() };
+        self.wait_until_none(|| {
+            let error = self.push_with(queue, options)?.err()?;
+            let sizes = self.topic_sizes();
+            let is_of_jobs = |topic: &str| topic.ends_with(QUEUE) && !self.process.plan.has(Feature::CompactedQueue);
+            let others = sizes.iter().filter(|(topic, _)| !is_of_jobs(topic)).map(|(_, bytes)| bytes).sum::<u64>();
+            (others < others_max).then(|| format!("D41: an empty queue refuses a job: {error}: {sizes:?}"))
+        });
+    }
+
+    /// Checks that a push of a handler was refused only beyond the reserve for such writes.
+    pub(super) fn check_refusal_of_follow_up(&self, error: &Error) {
+        if let ErrorKind::StoreFull { used, limit, .. } = error.kind() {
+            assert!(limit + limit * 3 / 32 + JOB_BYTES_MAX < *used, "D41: a handler's push is refused: {error}");
+        }
+    }
+
+    /// Returns whether the store is so full that a job may not fit.
+    pub(super) fn may_lack_room_for_job(&self) -> bool {
+        self.has_store_limit() && {
+            let bytes = self.broker.stats().bytes;
+            self.note_store_usage(bytes);
+            self.process.plan.store_bytes_max < Some(bytes + JOB_BYTES_MAX)
+        }
+    }
+
+    /// Returns whether `error` says that the store is full, and its numbers show that.
+    pub(super) fn is_refusal_of_job(&self, error: &Error) -> bool {
+        let ErrorKind::StoreFull { used, limit, .. } = error.kind() else { return false };
+        reach("a full store refuses a job");
+        self.process.models().jobs.on_full_store(self.process.now());
+        self.has_store_limit() && *limit < used + JOB_BYTES_MAX
+    }
+
+    /// Returns whether a call that brings the store to `bytes` may find it full, and tells the model that it may then evict.
+    pub(super) fn note_store_usage(&self, bytes: u64) -> bool {
+        let is_nearly_full = self.process.plan.store_bytes_max.is_some_and(|limit| limit < bytes + limit / 2);
+        is_nearly_full.then(|| self.process.models().space.on_nearly_full_store());
+        if let Some(limit) = self.process.plan.store_bytes_max {
+            self.process.models().space.count_write(limit < bytes + limit / 5);
+        }
+        is_nearly_full
+    }
+
+    /// Makes a call that sends at most `bytes` bytes to `topic`, and checks that `store.max.bytes` refuses it if and only if it must.
+    pub(super) fn with_store_limit(
+        &self,
+        topic: usize,
+        bytes: usize,
+        is_tombstone: bool,
+        send: impl FnOnce() -> thalweg::Result<()>,
+    ) -> thalweg::Result<()> {
+        let Some(limit) = self.store_limit() else { return send() };
+        let (start, before) = (self.process.now(), self.broker.stats());
+        let is_nearly_full = self.note_store_usage(before.bytes + bytes as u64);
+        let given_up_before = if is_nearly_full { self.bytes_given_up() } else { 0 };
+        let (result, after) = (send(), self.broker.stats());
+        match result.as_ref().map_err(Error::kind) {
+            Ok(()) => {
+                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
+                let freed_bytes = after.appended_bytes.wrapping_sub(after.bytes);
+                let fits_in_reserve = || is_tombstone && self.process.models().space.admit_tombstone(freed_bytes);
+                assert!(
+                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic || fits_in_reserve(),
+                    "a record is accepted at {} bytes of store.max.bytes",
+                    before.bytes
+                );
+            }
+            Err(ErrorKind::StoreFull { used, .. }) => {
+                reach("a full store refuses a record");
+                // Other senders can take the space that this call has freed, and give up more.
+                let given_up = given_up_before.min(self.bytes_given_up());
+                let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                assert!(
+                    given_up < limit / 3 + bytes as u64
+                        || has_freed
+                        || self.process.is_disturbed(Need::Everything, start),
+                    "a record is refused although {given_up} of {used} bytes are given up"
+                );
+            }
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Returns the bytes that are below the start of their log, or that `retention.bytes` gives up.
+    fn bytes_given_up(&self) -> u64 {
+        let (process, mut given_up) = (self.process, 0);
+        for (read, size) in self.places().filter_map(|place| self.measure_log(place)) {
+            let settings: Vec<_> = process.models().logs.topics.settings_since(read.place.0, read.start).collect();
+            // A segment keeps the size that an earlier setting has allowed.
+            let topics = &process.models().logs.topics;
+            let segment_bytes =
+                topics.settings_since(read.place.0, Default::default()).map(|it| it.segment_bytes).max();
+            let kept = settings
+                .iter()
+                .map(|it| it.retention_bytes.map_or(size, |limit| limit + segment_bytes.unwrap_or(0)))
+                .max();
+            // A segment is not trimmed if it has transactions, or while its log is being compacted.
+            let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
+            let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
+            // Retention deletes no record that still waits for its sync.
+            let excess = size.saturating_sub(kept.unwrap_or(size)).min(read.bytes() as u64);
+            given_up += deleted.max(excess);
+        }
+        given_up
+    }
+}
