@@ -209,8 +209,8 @@ impl fmt::Display for ErrorKind {
                 write!(
                     f,
                     "the store is full: {used} of the {limit} bytes of store.max.bytes are used; delete \
-                     records, send tombstones, finish or purge jobs, shorten the retention of records or results, or raise \
-                     the limit, and try again"
+                     records, send tombstones, finish or purge jobs, discard dead letters, shorten the retention of \
+                     records or results, or raise the limit, and try again"
                 )
             }
             ErrorKind::Storage { reason } | ErrorKind::Replica { reason, .. } => f.write_str(reason),

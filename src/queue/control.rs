@@ -267,7 +267,7 @@ impl Queue {
     /// that is pushed during the call may stay.
     ///
     /// Settings, a pause, recurring entries, dead letters, results and the windows of keys stay. Other groups can still read the records.
-    /// A dead job whose letter cannot be written because the disk is full is removed with a warning.
+    /// A dead job whose letter cannot be written because the disk or the store is full is removed with a warning.
     ///
     /// ```
     /// # use std::time::Duration;

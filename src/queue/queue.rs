@@ -815,7 +815,8 @@ impl Queue {
 
     /// Returns the number of unfinished jobs. That takes constant time, except [on a cluster](crate::manual::cluster#queues).
     ///
-    /// That includes jobs that are running, that wait for a retry, and that are scheduled and already due.
+    /// That includes jobs that are running, that wait for a retry, and that are scheduled and already due. Dead jobs whose letters wait for
+    /// room in a [full store](crate::manual::engine#a-full-store) do not count.
     ///
     /// # Errors
     ///

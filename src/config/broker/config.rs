@@ -121,9 +121,9 @@ pub enum StoreFullPolicy {
     /// the record is rejected. If the sending thread is also the one that deletes records, nothing frees space while it
     /// waits.
     Block,
-    /// The oldest segments are deleted until the record fits and 5% of the limit is free. Segments are deleted in order
-    /// of their largest timestamp, and active segments only if no others are left. Records that are not yet visible to
-    /// consumers are never deleted, nor are those of topics whose `cleanup.policy` lacks `delete`. If that does not
+    /// The oldest records of all topics are deleted until the record fits and 5% of the limit is free. They go in whole segments, in
+    /// the order of their largest timestamp. A segment that is much of its log or of the store is trimmed instead. Records that are not
+    /// yet visible to consumers are never deleted, nor are those of topics whose `cleanup.policy` lacks `delete`. If that does not
     /// free enough space, the record is rejected.
     ///
     /// The sending thread performs the deletion, including its syncs.

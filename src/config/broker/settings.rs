@@ -540,9 +540,8 @@ settings! {
         ///
         /// The limit is checked when a record is sent, with its size before compression. So `drop-oldest` can evict more than a
         /// compressed record needs. Records in the open batches of producers do not count yet, so the store
-        /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
-        /// progress. Their topic is compacted and stays small. Tombstones of compacted topics may add a sixteenth of the limit to a
-        /// full store, or 4 KiB if that is more. Results that are larger than their jobs may exceed the limit by a 32nd.
+        /// can exceed the limit by that much. Work that the store has accepted can always finish. It uses
+        /// [reserves](crate::manual::engine#a-full-store), which keep the store below 1.25 times the limit plus 2 MiB.
         ///
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.
@@ -596,7 +595,8 @@ settings! {
         journal_max_bytes(bytes): u64 = 64 << 20, get_journal_max_bytes;
 
         /// `store.full.policy` (not a Kafka key): what happens to a record that would exceed
-        /// [`store.max.bytes`](BrokerConfig::store_max_bytes). Default `refuse`.
+        /// [`store.max.bytes`](BrokerConfig::store_max_bytes). Default `refuse`. The manual has the
+        /// [result of each call](crate::manual::engine#a-full-store). A full disk refuses writes under every policy.
         ///
         /// ```
         /// # use thalweg::{BrokerConfig, StoreFullPolicy};

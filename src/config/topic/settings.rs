@@ -443,8 +443,9 @@ settings! {
         "retention.share.hold" in BOOLEAN;
         retention_share_hold(hold): bool = false, get_retention_share_hold;
 
-        /// `errors.deadletterqueue.group.enable`: accepted and stored, but has no effect. In Kafka it allows share groups to
-        /// write dead letters to the topic. Here one application owns all topics. Default false.
+        /// `errors.deadletterqueue.group.enable`: marks a topic of dead letters, which keeps each letter until it is redriven or
+        /// discarded if it has `retention.share.hold`. Its other records are not held. In Kafka, share groups need the mark to write dead
+        /// letters to the topic. Here they do not, because one application owns all topics. Default false.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
