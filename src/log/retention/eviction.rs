@@ -41,7 +41,7 @@ impl OldestPart {
 
 impl Log {
     /// Returns the part that follows `previous`, which is to be trimmed, or else the first one. Its records are below the high watermark,
-    /// and the topic's settings allow deleting them. It is a whole segment unless the caller `may_trim`.
+    /// and the topic's settings allow deleting them. Unless the caller `may_trim`, it is a whole segment of moderate size.
     pub(crate) fn oldest_evictable_part(
         &self,
         previous: Option<OldestPart>,
@@ -58,6 +58,10 @@ impl Log {
             is_active_segment: view.segments().len() == 1,
             largest_timestamp,
         };
+        let whole_bytes_max = self.disk_usage().limit_bytes().map_or(u64::MAX, |limit| limit / 8);
+        if !may_trim && whole_bytes_max.max(WHOLE_SEGMENT_BYTES_MAX) < u64::from(first.written_end().file_pos) {
+            return None; // an open transaction or a compaction prevents a trim only for a while
+        }
         match self.part_bytes_if_oversized(first).filter(|_| may_trim).and_then(|bytes| next_cut(first, from, bytes)) {
             Some((cut, timestamp)) => Some(part(Some(cut), timestamp)),
             None => self.is_evictable(first).then(|| part(None, largest_timestamp(first, now))),

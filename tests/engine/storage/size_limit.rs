@@ -288,6 +288,30 @@ fn drop_oldest_policy_trims_the_segments_from_before_the_limit_by_age() {
 }
 
 #[test]
+fn drop_oldest_policy_trims_a_segment_with_transactions() {
+    let (disk, store, limit) = (SimulatedDisk::new(), TestDir::new(), 1 << 20);
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, no_fsync().retention(None)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+    producer.init_transactions().unwrap();
+    for number in 0..110 {
+        let is_aborted = number % 20 == 19;
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", &[u8::from(is_aborted); 10_000])).unwrap().wait().unwrap();
+        if is_aborted { producer.abort_transaction() } else { producer.commit_transaction() }.unwrap();
+    }
+    broker.close().unwrap();
+
+    let config = limited(StoreFullPolicy::DropOldest).store_max_bytes(Some(limit));
+    let broker = disk.open_broker(store.dir.path(), config.clone()).unwrap();
+    send(&unbatched_producer(&broker, Duration::ZERO), "t", 1).unwrap().wait().unwrap();
+    disk.kill_broker(broker);
+    let values = all_values(&disk.open_broker(store.dir.path(), config).unwrap());
+    assert!((85..100).contains(&values.len()) && values.iter().all(|value| value[0] != 1), "{}", values.len());
+    assert_eq!(thalweg::admin::verify(store.dir.path()).unwrap().findings, []);
+}
+
+#[test]
 fn tombstones_of_a_table_far_above_its_limit_reuse_the_reserve_that_they_free() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().cleanup_policy(CleanupPolicy::Compact));
