@@ -187,10 +187,10 @@ impl InFlightRecords {
         limit <= retries || limit.max(MAX_KEY_BLOCKED_OFFSET_RUNS) <= self.key_ordering.blocked_offset_run_count()
     }
 
-    /// Returns about how many bytes a snapshot needs for the retries and for the failure reasons.
-    pub(super) fn stored_retry_and_reason_bytes(&self) -> (u64, u64) {
+    /// Returns about how many bytes two snapshots need for the retries and the failure reasons. A new one is written before the old one goes.
+    pub(super) fn stored_failure_bytes(&self) -> u64 {
         let retries = self.delayed.runs().run_count() + self.due_retries_and_unblocked.runs().run_count();
-        (retries as u64 * STORED_RETRY_BYTES, self.annotations.stored_reason_bytes())
+        2 * (retries as u64 * STORED_RETRY_BYTES + self.annotations.stored_reason_bytes())
     }
 
     /// Returns the number of acquired records.
@@ -294,6 +294,12 @@ impl InFlightRecords {
         }
         let runs = Vec::from_iter(self.archiving_offset_runs());
         runs.into_iter().fold(false, |has_unblocked, (first, last, _)| self.unblock_keys(first, last) || has_unblocked)
+    }
+
+    /// Does the same for the records that `change` has made dead.
+    pub(super) fn pass_on_turns_if_dead(&mut self, change: &StateChange) -> bool {
+        let StateChange::DeliveryEnded { part, next: StateAfterDelivery::Archiving, .. } = change else { return false };
+        self.unblock_keys(part.first, part.last)
     }
 
     /// Passes on the turn of a record that was deferred for another job, which may be a retry that is blocked behind it. Returns

@@ -92,9 +92,6 @@ const HANDLER_CONFLICT_DELAY_MICROS: Micros = 1_000_000;
 /// How long to postpone a record that must wait for another job of its queue, before it is considered again.
 const JOB_CONFLICT_DELAY_MICROS: Micros = 200_000;
 
-/// How often members look for room in a store that holds their new records back. Nothing announces that room.
-const ROOM_CHECK_DELAY_MICROS: Micros = 1_000_000;
-
 /// The number of records that an acquisition passes over, for example because of their keys, before it releases the reader.
 const SKIPS_PER_STEP: Cap<usize> = Cap::new(64, 1);
 
@@ -360,7 +357,6 @@ impl SharePartition {
         let crash_count = state.in_flight.crash_count_of_next_suspect();
         let has_search_ended = crash_count.is_some_and(|count| self.has_search_ended(&mut state, count));
         let may_deliver_suspect = has_search_ended || !self.group.has_suspected_poison_record_in_flight();
-        let may_have_new_records = self.has_room_for_retries(&mut state) && may_have_new_records;
         let Some(mut plan) = state.in_flight.plan_next_read(rules, may_deliver_suspect, may_have_new_records) else {
             self.log_reached_limit(&mut state, rules);
             return Ok(None);
@@ -378,19 +374,6 @@ impl SharePartition {
             }
         }
         Ok(Some(NextStep::Read(plan)))
-    }
-
-    /// Returns whether the store can take the state of a further record that fails. If not, members try again soon.
-    fn has_room_for_retries(&self, state: &mut SharePartitionState) -> bool {
-        let has_room = self.group.context.topics.has_room_for_job_state(|| {
-            let (retries, reasons) = state.in_flight.stored_retry_and_reason_bytes();
-            retries + reasons.min(retries) // the reasons of dead records must not keep healthy ones waiting
-        });
-        state.lacks_room_for_retries = !has_room;
-        if !has_room {
-            self.wake_members_at(state, self.now() + ROOM_CHECK_DELAY_MICROS);
-        }
-        has_room
     }
 
     /// Returns whether a suspect with `crash_count` exemptions runs like other records. If not, members try again when it does.

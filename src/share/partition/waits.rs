@@ -35,9 +35,6 @@ impl SharePartitionState {
         if rules.record_lock_limit() <= usize::try_from(self.in_flight.acquired_count()).unwrap_or(usize::MAX) {
             return Some("share.partition.max.record.locks");
         }
-        if self.lacks_room_for_retries {
-            return Some("store.max.bytes");
-        }
         self.in_flight.has_reached_waiting_record_limit(rules).then_some("share.partition.max.waiting.records")
     }
 }
