@@ -217,6 +217,8 @@ impl Broker {
     /// - The error of the first record that could not be sent, such as [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge). That record
     ///   is kept, and the others are sent.
     /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
+    /// - [`StoreFull`](crate::ErrorKind::StoreFull) if the copies would take the store beyond its bound, because another reader keeps the
+    ///   letters. The remaining letters are kept.
     /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let mut redrive = DeadLetterRedrive::new(self.engine(), to);

@@ -13,7 +13,7 @@ use crate::share::{
     finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
-use crate::topic::{SpaceRequest, WriteKind, check_topic_name, none_if_unknown};
+use crate::topic::{Patience, SpaceRequest, WriteKind, check_topic_name, none_if_unknown};
 use crate::types::ConsumedRecord;
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
@@ -23,11 +23,13 @@ pub(super) struct DeadLetterRedrive<'a> {
     counts: Redriven,
     /// The error of the first record that could not be sent.
     first_error: Option<Error>,
+    /// Whether the store has no room for further copies.
+    is_refused: bool,
 }
 
 impl<'a> DeadLetterRedrive<'a> {
     pub(super) fn new(engine: &'a Engine, target_topic: Option<&'a str>) -> Self {
-        DeadLetterRedrive { engine, target_topic, counts: Redriven::default(), first_error: None }
+        DeadLetterRedrive { engine, target_topic, counts: Redriven::default(), first_error: None, is_refused: false }
     }
 
     /// Resends the records of the dead letters in `letters` and syncs them, regardless of the topic's durability mode.
@@ -35,7 +37,9 @@ impl<'a> DeadLetterRedrive<'a> {
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
         let payload_len = |dead: &DeadLetter| dead.letter.value.as_ref().map_or(0, Vec::len) as u64;
         let request = SpaceRequest::new(WriteKind::Move, letters.iter().map(payload_len).sum());
-        self.engine.topics.admit_accepted_work(request);
+        if !self.admit(request) {
+            return vec![false; letters.len()];
+        }
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
         let finish = |resent: Result<Option<RedriveDecision>>| -> Result<bool> {
             match resent? {
@@ -59,6 +63,18 @@ impl<'a> DeadLetterRedrive<'a> {
             })
         };
         appended.into_iter().map(finish).map(is_handled).collect()
+    }
+
+    /// Makes room for the next letters, and returns whether the redrive may go on.
+    fn admit(&mut self, request: SpaceRequest<'_>) -> bool {
+        if !self.is_refused {
+            self.engine.topics.admit_accepted_work(request);
+            if let Err(refusal) = self.engine.topics.admit(SpaceRequest::new(WriteKind::Redrive, 0), Patience::Evict) {
+                self.first_error.get_or_insert(refusal.report());
+                self.is_refused = true;
+            }
+        }
+        !self.is_refused
     }
 
     pub(super) fn finish(self) -> Result<Redriven> {

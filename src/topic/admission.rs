@@ -13,8 +13,9 @@
 //! | tombstones | 1/16 | |
 //! | one step of moves and progress | 1/16 | 256 KiB |
 //! | finished jobs that are not worth a rewrite, and superseded state | 1/32 | 128 KiB |
+//! | what jobs write to nearly empty topics, and redrives | | 512 KiB |
 //!
-//! Each partition that is being written can add one batch, and [`NEARLY_EMPTY_BYTES_MAX`] if jobs write to it.
+//! Each writer can add its last batch.
 //!
 //! # Invariants
 //!
@@ -29,10 +30,11 @@
 mod handler_scope;
 mod refusals;
 
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 pub(crate) use self::handler_scope::HandlerScope;
-use self::handler_scope::names_lack_of_space;
+use self::handler_scope::{names_lack_of_space, names_refusal_in_scope};
 pub(crate) use self::refusals::Refusal;
 use self::refusals::RefusalHistory;
 pub use self::refusals::RefusedWrites;
@@ -44,7 +46,7 @@ use super::topics::Topics;
 use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::{Error, ErrorKind};
-use crate::log::{DiskUsage, Log, SpaceReclaimUrgency};
+use crate::log::{DiskUsage, SpaceReclaimUrgency};
 use crate::sync::{Arc, Mutex};
 use crate::types::TopicPartition;
 
@@ -59,6 +61,12 @@ const FOLLOW_UP_EXTRA_BYTES: Cap<u64> = Cap::new(256 << 10, 1024);
 
 /// A target of at most this size accepts what jobs write, so that others cannot hold it up by using all of a reserve.
 const NEARLY_EMPTY_BYTES_MAX: Cap<u64> = Cap::new(32 << 10, 512);
+
+/// How far such writes may take the store beyond the highest fixed ceiling.
+const LAST_RESERVE_BYTES: Cap<u64> = Cap::new(512 << 10, 4096);
+
+/// A write of this size may fit later, however small the limit is.
+const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// A partition may always have this much state of retries and failure reasons.
 const SMALL_JOB_STATE_BYTES_MAX: u64 = 64 << 10;
@@ -84,6 +92,8 @@ pub(crate) enum WriteKind {
     FollowUp,
     /// The copy of a record whose original can then be freed, such as a due or a redriven one.
     Move,
+    /// The check that a redrive has freed its sources. Another reader of the letters can keep them.
+    Redrive,
     /// The state of groups and jobs. It is written under locks, so it is admitted before the next job starts, and once a second.
     Progress,
 }
@@ -225,8 +235,10 @@ struct Reserves {
     tombstone_level: u64,
     /// The smallest size of the store since it last freed what it could, once it has. Moves and progress may add a step to it.
     settled_level: Option<u64>,
-    /// When a job was last postponed because its handler lacked space.
-    job_postponed_at: Option<Instant>,
+    /// The smallest size of the store since its open. A lowered limit can leave that above all fixed ceilings.
+    floor: u64,
+    /// The threads on which a handler without a [`HandlerScope`] has recently lacked space, and until when that counts.
+    handler_threads: Vec<(ThreadId, Instant)>,
 }
 
 impl Admission {
@@ -250,10 +262,16 @@ impl Reserves {
             WriteKind::FollowUp => {
                 self.ceiling(WriteKind::DeadLetter, limit).saturating_add(limit / 32 + FOLLOW_UP_EXTRA_BYTES.get())
             }
+            WriteKind::Redrive => self.last_ceiling(limit),
             WriteKind::Move | WriteKind::Progress => self.level(limit).saturating_add(step_bytes(limit)),
         };
         debug_assert!(limit <= ceiling);
         ceiling
+    }
+
+    /// Returns the size above which no job adds anything, not even to a nearly empty topic.
+    fn last_ceiling(&self, limit: u64) -> u64 {
+        self.ceiling(WriteKind::FollowUp, limit).max(self.floor).saturating_add(LAST_RESERVE_BYTES.get())
     }
 
     /// Lets tombstones of `bytes` raise the store to `total` bytes, if their reserve has room. Open batches, progress and a lowered limit
@@ -269,6 +287,11 @@ impl Reserves {
 
 fn tombstone_reserve_bytes(limit: u64) -> u64 {
     (limit / 16).max(TOMBSTONE_RESERVE_BYTES_MIN)
+}
+
+/// Returns whether a write is small enough to fit once the store has drained.
+fn may_fit_later(bytes: u64, limit: u64) -> bool {
+    bytes <= limit.max(SMALL_WRITE_BYTES_MAX)
 }
 
 fn step_bytes(limit: u64) -> u64 {
@@ -305,7 +328,14 @@ impl Topics {
         self.ceiling(WriteKind::Move).saturating_sub(self.disk_usage().counted_bytes())
     }
 
-    /// Returns whether a share-partition may keep `bytes` of state about jobs that have failed. A snapshot writes them a second time.
+    /// Returns whether a redrive may go on with the jobs that wait for their letters. They grow by their ids, and must leave room for
+    /// their handlers. The caller must hold no lock.
+    pub(crate) fn has_room_to_revive_jobs(&self) -> bool {
+        self.admit(SpaceRequest::new(WriteKind::DeadLetter, 0), Patience::Evict).is_ok()
+            || self.disk_usage().counted_bytes() <= self.admission.reserves.lock().floor + LAST_RESERVE_BYTES.get() / 2
+    }
+
+    /// Returns whether a share-partition may keep `bytes` of state about jobs that have failed.
     #[inline]
     pub(crate) fn has_room_for_job_state(&self, bytes: impl FnOnce() -> u64) -> bool {
         let Some(limit) = self.disk_usage().limit_bytes() else { return true };
@@ -319,11 +349,16 @@ impl Topics {
     /// Returns for how long to postpone a job whose handler has failed with `reason` because it lacked space. That needs both a reason
     /// that says so, and a write that has failed since `started_at`.
     pub(crate) fn postpone_for_space(&self, reason: &str, started_at: Instant) -> Option<Duration> {
-        let last_failure = self.admission.refusals.lock().last_instant().max(self.flusher().reclaimer.last_full_disk());
-        (last_failure.is_some_and(|at| started_at <= at) && names_lack_of_space(reason)).then(|| {
-            self.admission.reserves.lock().job_postponed_at = Some(self.layout.clock.instant());
-            POSTPONEMENT
-        })
+        let last_failure =
+            self.admission.refusals.lock().last_temporary_refusal().max(self.flusher().reclaimer.last_full_disk());
+        let has_lacked_space = last_failure.is_some_and(|at| started_at <= at) && names_lack_of_space(reason);
+        if has_lacked_space && !names_refusal_in_scope(reason) {
+            let (thread, until) = (thread::current().id(), self.layout.clock.instant() + 10 * POSTPONEMENT);
+            let threads = &mut self.admission.reserves.lock().handler_threads;
+            threads.retain(|(other, other_until)| *other != thread && started_at < *other_until);
+            threads.push((thread, until));
+        }
+        has_lacked_space.then_some(POSTPONEMENT)
     }
 
     /// Returns whether a full store evicts records.
@@ -333,22 +368,32 @@ impl Topics {
 
     #[cold]
     fn fits_above(&self, limit: u64, request: SpaceRequest<'_>) -> bool {
+        let request = self.recognise_follow_up(request);
         let total = request.total_bytes(self.disk_usage());
-        let fits = self.with_reserves(limit, |reserves| {
+        let (ceiling, last_ceiling) = self.with_reserves(limit, |reserves| {
             if request.kind == WriteKind::Tombstone {
                 reserves.charge_tombstones(request.bytes, total, limit);
             }
-            total <= reserves.ceiling(request.kind, limit)
+            (reserves.ceiling(request.kind, limit), reserves.last_ceiling(limit))
         });
-        fits || request.has_nearly_empty_target() && (request.kind.is_caused_by_job() || self.may_be_follow_up(request))
+        let may_use_last_reserve = request.kind.is_caused_by_job()
+            && may_fit_later(request.bytes, limit)
+            && total - request.bytes <= last_ceiling;
+        total <= ceiling || may_use_last_reserve && request.has_nearly_empty_target()
     }
 
-    /// Returns whether a push may come from a handler that has no [`HandlerScope`], such as one behind `take`. Until its queue is nearly
-    /// empty, no such push gets more room, because any other caller would get it too.
-    fn may_be_follow_up(&self, request: SpaceRequest<'_>) -> bool {
-        let is_for_queue = request.target.iter().all(|partition| partition.log().is_ok_and(Log::is_job_queue));
-        let postponed_at = self.admission.reserves.lock().job_postponed_at;
-        is_for_queue && postponed_at.is_some_and(|at| self.layout.clock.instant() < at + 10 * POSTPONEMENT)
+    /// Changes the kind of a write that may come from a handler without a [`HandlerScope`], such as one behind `take`. After such a
+    /// handler has lacked space, that holds for the writes of its thread, and for all writes to nearly empty topics.
+    fn recognise_follow_up<'a>(&self, request: SpaceRequest<'a>) -> SpaceRequest<'a> {
+        let threads = self.admission.reserves.lock().handler_threads.clone();
+        if request.kind != WriteKind::New || threads.is_empty() {
+            return request;
+        }
+        let (now, is_nearly_empty) = (self.layout.clock.instant(), request.has_nearly_empty_target());
+        let matches = |(thread, until): &(ThreadId, Instant)| {
+            now < *until && (is_nearly_empty || *thread == thread::current().id())
+        };
+        if threads.iter().any(matches) { SpaceRequest { kind: WriteKind::FollowUp, ..request } } else { request }
     }
 
     #[cold]
@@ -361,17 +406,18 @@ impl Topics {
             }
             return Ok(());
         }
+        let request = self.recognise_follow_up(request);
         let compaction_deadline = match patience {
             Patience::None => return Err(self.refuse(request, limit)),
             Patience::Free | Patience::Evict => None,
             Patience::Wait { deadline, .. } => deadline.or_else(|| clock.instant().checked_add(COMPACTION_WAIT)),
         };
         let goal = || self.goal_of(request);
-        let is_critical = request.kind.is_caused_by_job();
+        let is_critical = request.kind.is_caused_by_job() || request.kind == WriteKind::Redrive;
         let urgency = if is_critical { SpaceReclaimUrgency::Critical } else { SpaceReclaimUrgency::Full };
         let fits_after_freeing = || {
             self.reclaim_for_writer(goal(), urgency, compaction_deadline);
-            self.give_up_outcomes_for(request.kind, goal(), limit);
+            self.give_up_outcomes_for(request, goal(), limit);
             self.try_admit(request)
         };
         if fits_after_freeing() {
@@ -406,15 +452,18 @@ impl Topics {
         }
     }
 
-    /// Gives up the oldest outcomes if they take most of the store. Unique keys follow only if it has hardly any jobs and records,
-    /// because a job that runs twice cannot be undone.
-    fn give_up_outcomes_for(&self, kind: WriteKind, goal: SpaceGoal<'_>, limit: u64) {
+    /// Gives up the oldest outcomes if they take most of the store, or if they keep a chain of jobs from its last reserve. A job that runs
+    /// twice cannot be undone, so unique keys follow only for a handler, or if the store has hardly any jobs and records.
+    fn give_up_outcomes_for(&self, request: SpaceRequest<'_>, goal: SpaceGoal<'_>, limit: u64) {
         let other_bytes = || self.disk_usage().bytes().saturating_sub(self.outcome_bytes());
         let can_help = || !goal.is_met() && 0 < self.outcome_bytes() && goal.is_reachable_beside(other_bytes());
         let wanted_if = |is_allowed: bool| if is_allowed && can_help() { goal.excess_bytes() } else { 0 };
-        let scope = if other_bytes() < limit / 8 { OutcomeScope::OutcomesAndKeys } else { OutcomeScope::Outcomes };
-        self.reclaim_outcomes(scope, &|| wanted_if(other_bytes() < self.outcome_bytes()), true);
-        self.reclaim_outcomes(OutcomeScope::Deaths, &|| wanted_if(kind == WriteKind::DeadLetter), true);
+        let is_follow_up = request.kind == WriteKind::FollowUp;
+        let is_chain_stuck = is_follow_up && request.has_nearly_empty_target() && !self.try_admit(request);
+        let includes_keys = is_follow_up || other_bytes() < limit / 8;
+        let scope = if includes_keys { OutcomeScope::OutcomesAndKeys } else { OutcomeScope::Outcomes };
+        self.reclaim_outcomes(scope, &|| wanted_if(is_chain_stuck || other_bytes() < self.outcome_bytes()), true);
+        self.reclaim_outcomes(OutcomeScope::Deaths, &|| wanted_if(request.kind == WriteKind::DeadLetter), true);
     }
 
     fn outcome_bytes(&self) -> u64 {
@@ -450,6 +499,7 @@ impl Topics {
         let mut reserves = self.admission.reserves.lock();
         let lowest = self.disk_usage().take_lowest_counted_bytes();
         reserves.settled_level = reserves.settled_level.map(|level| level.min(lowest));
+        reserves.floor = reserves.floor.min(lowest);
         if lowest <= limit {
             (reserves.tombstone_bytes, reserves.tombstone_level) = (0, 0);
         }
@@ -458,7 +508,12 @@ impl Topics {
 
     fn refuse(&self, request: SpaceRequest<'_>, limit: u64) -> Refusal<'_> {
         let used = self.disk_usage().counted_bytes().saturating_add(request.overhead.bytes());
-        Refusal::new(self, request, Error::new(ErrorKind::StoreFull { used, limit }))
+        Refusal::new(
+            self,
+            request,
+            may_fit_later(request.bytes, limit),
+            Error::new(ErrorKind::StoreFull { used, limit }),
+        )
     }
 
     /// Checks the first invariant. Call it when all logs are closed.
@@ -470,7 +525,14 @@ impl Topics {
         );
     }
 
-    pub(super) fn bytes_of_open_logs(&self) -> u64 {
+    /// Counts the logs after an open. A topic can fail after its logs have added their sizes.
+    pub(super) fn start_accounting(&self) {
+        let bytes = self.bytes_of_open_logs();
+        self.disk_usage().set_bytes(bytes);
+        self.admission.reserves.lock().floor = bytes;
+    }
+
+    fn bytes_of_open_logs(&self) -> u64 {
         self.all_partitions().iter().filter_map(|partition| Some(partition.opened_log()?.size())).sum()
     }
 }

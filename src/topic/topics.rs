@@ -149,7 +149,7 @@ impl Topics {
             topic_change_waiters: Waiters::default(),
         };
         topics.current_time_for_retention(); // passes it to the logs before anything can expire
-        topics.layout.usage.set_bytes(topics.bytes_of_open_logs()); // a topic can fail after its logs have opened
+        topics.start_accounting();
         Ok((topics, report))
     }
 

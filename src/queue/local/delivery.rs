@@ -189,7 +189,7 @@ impl LocalDelivery {
     #[cold]
     fn postponement_for(&self, reason: &str) -> Option<Duration> {
         let started_at = self.share_partition.acquired_at(self.range)?;
-        self.pool.engine.topics.postpone_for_space(reason, started_at).inspect(|_| self.log_failure(reason))
+        self.pool.engine.topics.postpone_for_space(reason, started_at)
     }
 
     fn clear_reports(&mut self) {

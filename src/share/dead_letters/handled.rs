@@ -22,7 +22,7 @@ use crate::share::partition::SharePartition;
 use crate::share::queue::Priority;
 use crate::share::state::record::{RecordState, StateRange, Update};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, Patience, SpaceRequest, WriteKind};
+use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
@@ -96,29 +96,24 @@ impl ShareGroups {
                 // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
                 outcome = outcome.and(share.sync_state()).and(partition.availability().loaded().map(drop));
             }
-            if !has_unwritten || handling == LetterHandling::Redrive && !self.has_room_to_redrive(topic) {
-                return outcome;
+            if !has_unwritten || handling == LetterHandling::Redrive && !self.context.topics.has_room_to_revive_jobs() {
+                break;
             }
             has_unwritten = waiting.write();
             let following = |(seen, end): (Result<Range<Offset>>, Result<Offset>)| Ok(seen?.end..end?);
             offsets = offsets.into_iter().zip(ends()).map(following).collect();
             if offsets.iter().flatten().all(Range::is_empty) {
-                return outcome;
+                break;
             }
             is_first_pass = false;
         }
-    }
-
-    /// Returns whether the store has room for what a redriven job adds to the one that has waited for its letter.
-    fn has_room_to_redrive(&self, topic: &str) -> bool {
-        let admitted = self.context.topics.admit(SpaceRequest::new(WriteKind::DeadLetter, 0), Patience::Evict);
-        if admitted.is_err() {
+        if has_unwritten {
             tracing::warn!(
-                "the store is full, so the redrive of {topic} leaves out the dead jobs that have no letter yet; repeat it \
-                 once workers have made room"
+                "the store is full, so some dead jobs have no letter in {topic} yet and were left out; repeat the call once \
+                 workers have made room, or handle the other letters"
             );
         }
-        admitted.is_ok()
+        outcome
     }
 
     /// Discards the dead letters of a deleted queue. This happens only when the queue's name is about to be reused,

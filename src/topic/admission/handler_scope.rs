@@ -11,6 +11,9 @@ use crate::error::{Error, ErrorKind};
 const STORE_IS_FULL: &str = "the store is full";
 const DISK_IS_FULL: &str = "the disk is full";
 
+/// What a scope adds to the reason for a failure, before one of those messages.
+const REFUSED_IN_SCOPE: &str = "; a write of the handler has failed because ";
+
 thread_local! {
     static CURRENT: Cell<Option<HandlerScope>> = const { Cell::new(None) };
 }
@@ -44,8 +47,8 @@ impl HandlerScope {
 
     /// Adds a refused write to the `reason` for the handler's failure, because the handler may have replaced that error with its own.
     pub(crate) fn add_refusal_to(self, reason: &mut String) {
-        if let Some(refusal) = self.refusal.filter(|_| !names_lack_of_space(reason)) {
-            reason.push_str(": ");
+        if let Some(refusal) = self.refusal {
+            reason.push_str(REFUSED_IN_SCOPE);
             reason.push_str(refusal);
         }
     }
@@ -77,6 +80,10 @@ pub(super) fn names_lack_of_space(reason: &str) -> bool {
     reason.contains(STORE_IS_FULL) || reason.contains(DISK_IS_FULL)
 }
 
+pub(super) fn names_refusal_in_scope(reason: &str) -> bool {
+    reason.contains(REFUSED_IN_SCOPE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +103,6 @@ mod tests {
         assert_eq!(WriteKind::of_new_data(), WriteKind::New);
         let mut reason = "cannot continue".to_owned();
         scope.add_refusal_to(&mut reason);
-        assert_eq!(reason, "cannot continue: the disk is full");
+        assert_eq!(reason, "cannot continue; a write of the handler has failed because the disk is full");
     }
 }

@@ -51,19 +51,20 @@ impl fmt::Display for RefusedWrites {
 pub(super) struct RefusalHistory {
     count: u64,
     last: Option<LastRefusal>,
+    /// When a write was last refused that may fit later.
+    last_temporary_at: Option<Instant>,
     warned_at: Option<Instant>,
 }
 
 impl RefusalHistory {
-    pub(super) fn last_instant(&self) -> Option<Instant> {
-        self.last.map(|last| last.instant)
+    pub(super) fn last_temporary_refusal(&self) -> Option<Instant> {
+        self.last_temporary_at
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct LastRefusal {
     at: Timestamp,
-    instant: Instant,
     kind: WriteKind,
     /// The size of the write with its overhead.
     bytes: u64,
@@ -75,12 +76,14 @@ pub(crate) struct Refusal<'a> {
     topics: &'a Topics,
     kind: WriteKind,
     bytes: u64,
+    may_fit_later: bool,
     error: Error,
 }
 
 impl<'a> Refusal<'a> {
-    pub(super) fn new(topics: &'a Topics, request: SpaceRequest<'_>, error: Error) -> Self {
-        Refusal { topics, kind: request.kind, bytes: request.bytes.saturating_add(request.overhead.bytes()), error }
+    pub(super) fn new(topics: &'a Topics, request: SpaceRequest<'_>, may_fit_later: bool, error: Error) -> Self {
+        let bytes = request.bytes.saturating_add(request.overhead.bytes());
+        Refusal { topics, kind: request.kind, bytes, may_fit_later, error }
     }
 
     pub(super) fn caused_by(self, cause: Error) -> Self {
@@ -98,13 +101,16 @@ impl<'a> Refusal<'a> {
     /// This is not a `From`, because a second conversion to [`Error`] would break the type inference of released programs.
     #[cold]
     pub(crate) fn report(self) -> Error {
-        let Refusal { topics, kind, bytes, error } = self;
+        let Refusal { topics, kind, bytes, may_fit_later, error } = self;
         topics.flusher().reclaimer.on_refusal();
         HandlerScope::note_error(&error);
         let (now, at) = (topics.layout.clock.instant(), topics.layout.clock.now());
         let mut history = topics.admission.refusals.lock();
         history.count += 1;
-        history.last = Some(LastRefusal { at, instant: now, kind, bytes });
+        history.last = Some(LastRefusal { at, kind, bytes });
+        if may_fit_later {
+            history.last_temporary_at = Some(now);
+        }
         if history.warned_at.is_none_or(|warned_at| warned_at + WARNING_INTERVAL <= now) {
             history.warned_at = Some(now);
             let count = history.count;
@@ -152,7 +158,7 @@ fn content_and_remedy(topic: &Topic) -> (&'static str, &'static str) {
             ("scheduled records and delayed jobs", "wait until they are due, or cancel or purge the jobs")
         }
         JOBS_TOPIC => ("outcomes and unique keys", "shorten outcome_retention and the windows of keys"),
-        SHARE_STATE_TOPIC => ("retries and failure reasons", "let the jobs finish, or purge them"),
+        SHARE_STATE_TOPIC => ("the states of jobs", "let failing jobs finish, or purge them"),
         name if is_internal(name) => ("the broker's own records", "delete unused groups"),
         name if config.get_errors_deadletterqueue_group_enable() || name.starts_with("dlq.") => {
             ("dead letters", "discard or redrive them")

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use thalweg::queue::End;
+use thalweg::ErrorKind;
+use thalweg::queue::{End, QueueConfig, ShareConsumerConfig};
 use thalweg::scheduler::thread;
 
 use super::{MIB, OUTAGE, POLICIES, SECOND, Store, fill, fill_with};
@@ -90,5 +91,60 @@ fn delayed_jobs_free_the_schedule_as_they_move() {
         store.assert_bound();
         assert_eq!(mails.run_due(|_| store.sample()).unwrap(), ids.len());
         store.assert_bound();
+    });
+}
+
+#[test]
+fn pushes_to_many_empty_queues_stay_within_the_bound() {
+    in_virtual_time(|| {
+        let store = Store::new(2 * MIB);
+        let (uploads, others) =
+            (store.queue("uploads", 1), Vec::from_iter((0..20).map(|n| store.queue(&format!("q{n}"), 1))));
+        fill(&uploads, 100_000);
+        uploads
+            .run_due(|job| others[job.offset() as usize % 20].job(vec![7; 500_000]).push().wait().map(drop))
+            .unwrap();
+        store.assert_bound();
+    });
+}
+
+#[test]
+fn windows_of_the_jobs_that_handlers_push_stay_within_the_bound() {
+    in_virtual_time(|| {
+        let store = Store::new(MIB);
+        let (uploads, parts) = (store.queue("uploads", 1), store.queue("parts", 1));
+        fill(&uploads, 1000);
+        for _ in 0..100 {
+            let push = |key: String| parts.job("part").unique_for(key, 24 * HOUR).push();
+            let fan_out = |job: &thalweg::queue::Delivery| {
+                parts.run_due(|_| store.sample()).unwrap();
+                let pushes = Vec::from_iter((0..40).map(|part| push(format!("{} {part}", job.id()))));
+                pushes.into_iter().try_for_each(|push| push.wait().map(drop))
+            };
+            uploads.run_due(fan_out).unwrap();
+            thread::sleep(2 * SECOND);
+        }
+        store.assert_bound();
+        assert!(uploads.is_empty().unwrap() && 0 < store.missed("unique_key"));
+    });
+}
+
+#[test]
+fn redrive_stops_at_the_bound_if_another_queue_keeps_the_letters() {
+    in_virtual_time(|| {
+        let store = Store::new(8 * MIB);
+        let fallback = store.queue("fallback", 1);
+        let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("fallback");
+        let mails = store.broker.queue_with("mails", QueueConfig::new().group(group).max_attempts(1)).unwrap();
+        let count = fill(&mails, 20_000).len();
+        store.fail_all(&mails);
+        for _ in 0..3 {
+            let error = store.broker.redrive("mails", |_| true, None).unwrap_err();
+            assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
+            store.assert_bound();
+        }
+        store.work_off(&fallback, |_| ());
+        store.broker.redrive("mails", |_| true, None).unwrap();
+        assert_eq!(mails.len().unwrap(), count as u64);
     });
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use thalweg::queue::{Delivery, End, Queue};
+use thalweg::queue::{Delivery, End, Queue, QueueConfig};
 use thalweg::scheduler::thread;
 use thalweg::{ProducerConfig, ProducerRecord, Result, TopicConfig};
 
@@ -119,5 +119,52 @@ fn failure_that_only_quotes_a_full_store_uses_its_attempt() {
         mails.job("to: ann").push().wait().unwrap();
         store.work_off(&mails, |_| Err::<(), _>("the server answered: the store is full"));
         assert_eq!(store.broker.dead_letters("mails").unwrap().len(), 1);
+    });
+}
+
+#[test]
+fn growing_chain_of_small_jobs_within_one_queue_drains() {
+    in_virtual_time(|| {
+        let (store, done) = (Store::new(2 * MIB), AtomicUsize::new(0));
+        let steps = store.queue("steps", 1);
+        let count = fill(&steps, 30).len();
+        store.work_off(&steps, |job| match job.value()[0] {
+            b'x' => steps.job([b'y'; 400]).push().wait().map(drop),
+            _ => Ok(_ = done.fetch_add(1, Ordering::Relaxed)),
+        });
+        store.assert_bound();
+        assert_eq!(done.into_inner(), count);
+    });
+}
+
+#[test]
+fn taken_jobs_can_push_to_their_own_queue_and_send_records() {
+    in_virtual_time(|| {
+        let store = Store::new(2 * MIB);
+        store.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let (steps, producer) = (store.queue("steps", 1), store.broker.producer(ProducerConfig::new()).unwrap());
+        let (count, log) = (fill(&steps, JOB_BYTES).len(), store.broker.partition(&tp(0)).unwrap());
+        for _ in 0..10 * count {
+            let Some(job) = steps.take(5 * SECOND).unwrap() else { break };
+            let written = match job.value()[0] {
+                b'x' => steps.job([b'y'; JOB_BYTES]).push().wait().map(drop),
+                _ => producer.send(ProducerRecord::new("t", job.value())).and_then(|ack| ack.wait()).map(drop),
+            };
+            job.end(written.map_or_else(|error| End::from_error(&error), |()| End::Accept)).wait().unwrap();
+            log.delete_records(log.high_watermark().unwrap()).unwrap();
+        }
+        assert_eq!(log.high_watermark().unwrap(), count as i64);
+    });
+}
+
+#[test]
+fn job_whose_next_one_can_never_fit_uses_its_attempts() {
+    in_virtual_time(|| {
+        let store = Store::new(MIB);
+        let large = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(8 << 20));
+        let (uploads, next) = (store.queue("uploads", 1), store.broker.queue_with("next", large).unwrap());
+        uploads.job("grow").push().wait().unwrap();
+        store.work_off(&uploads, |_| next.job(vec![7; 4 << 20]).push().wait().map(drop));
+        assert_eq!((next.len().unwrap(), store.broker.dead_letters("uploads").unwrap().len()), (0, 1));
     });
 }

@@ -2,9 +2,9 @@
 
 use thalweg::TopicConfig;
 use thalweg::queue::{JobStatus, QueueConfig, ShareConsumerConfig};
-use thalweg::scheduler::thread;
+use thalweg::scheduler::{elapsed, thread};
 
-use super::{MIB, SECOND, Store, fill};
+use super::{MIB, SECOND, Store, fill, fill_with};
 use crate::support::in_virtual_time;
 
 /// Returns a store in which only some of the dead jobs of `mails` have a letter, and the number of those jobs.
@@ -81,4 +81,32 @@ fn queue_that_receives_dead_letters_frees_its_own_jobs_and_keeps_the_letters() {
             assert_eq!(store.broker.stats().missed_records, []);
         });
     }
+}
+
+#[test]
+fn dead_jobs_without_room_pass_on_the_turn_of_their_key_at_once() {
+    in_virtual_time(|| {
+        let store = Store::new(MIB);
+        let mails = store.broker.queue_with("mails", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+        let count = fill_with(|_| mails.job("to: ann").key("ann")).len();
+        let mut waits = 0;
+        for _ in 0..count {
+            let start = elapsed();
+            mails.take(5 * SECOND).unwrap().unwrap().reject("no").detach();
+            waits += usize::from(SECOND / 10 < elapsed() - start);
+        }
+        assert!(waits < 10 && store.broker.dead_letters("mails").unwrap().len() < count, "{waits}");
+    });
+}
+
+#[test]
+fn redrive_includes_all_dead_jobs_after_the_limit_was_lowered() {
+    in_virtual_time(|| {
+        let mut store = Store::new(8 * MIB);
+        let count = fill(&store.queue("mails", 1), 20_000).len();
+        store.config = store.config.store_max_bytes(Some(4 * MIB));
+        let store = store.after_kill();
+        store.fail_all(&store.queue("mails", 1));
+        assert_eq!(store.broker.redrive("mails", |_| true, None).unwrap().sent, count);
+    });
 }

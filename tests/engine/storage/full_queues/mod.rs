@@ -70,17 +70,20 @@ impl Store {
 
     /// Runs workers until the queue is empty. It fails if the queue stops.
     fn work_off<E: thalweg::queue::IntoEnd>(&self, queue: &Queue, handler: impl Fn(&Delivery) -> E + Sync) {
-        let mut idle_seconds = 0;
+        let ended_count =
+            || queue.describe().unwrap().partitions.iter().map(|it| it.accepted + it.rejected).sum::<u64>();
+        let (mut idle_seconds, mut len) = (0, u64::MAX);
         while !queue.is_empty().unwrap() {
-            let before = queue.len().unwrap();
+            let before = ended_count();
             let sampled = |job: &Delivery| {
                 self.sample();
                 handler(job)
             };
             queue.run_due(sampled).unwrap();
             thread::sleep(SECOND);
-            idle_seconds = if queue.len().unwrap() < before { 0 } else { idle_seconds + 1 };
-            assert!(idle_seconds < 100, "{before} jobs of {} do not finish", queue.name());
+            let has_shrunk = queue.len().unwrap() < std::mem::replace(&mut len, queue.len().unwrap());
+            idle_seconds = if has_shrunk || before < ended_count() { 0 } else { idle_seconds + 1 };
+            assert!(idle_seconds < 100, "{len} jobs of {} do not finish", queue.name());
         }
     }
 

@@ -179,7 +179,7 @@ impl Actors<'_> {
 
     /// Returns about how many bytes the newest record of each key takes, in a batch of its own. Tombstones stay for a day. A marker
     /// that one compaction has found obsolete stays until the next one, which the marker does not cause.
-    fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
+    pub(super) fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
         let log = self.broker.partition(partition).ok()?;
         let (mut sizes, mut offset, end) = (BTreeMap::new(), log.log_start().ok()?, log.high_watermark().ok()?);
         let mut marker_bytes = 0;

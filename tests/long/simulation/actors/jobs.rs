@@ -411,7 +411,7 @@ impl Actors<'_> {
         }
         self.wait_for_jobs(queue);
         if plan.sometimes(Redrive, 2) {
-            self.redrive().expect("a redrive fails after the faults");
+            assert!(self.redrive().is_some() || self.is_beyond_all_reserves(), "a redrive fails after the faults");
             self.wait_for_jobs(queue);
         }
         let ids = process.models().jobs.ids();

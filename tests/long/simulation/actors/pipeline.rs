@@ -29,8 +29,15 @@ impl Actors<'_> {
     pub(super) fn copy_records(&self, actor: usize) {
         while self.process.phase() < Phase::Closing {
             self.copy_until_error(&format!("copier-{actor}"));
-            thread::sleep(millis(&[10, 500]));
+            // Each attempt leaves the tombstones of a member, and a full store may never have room for the copies.
+            let is_futile = self.process.phase() == Phase::Settling && self.may_lack_room_for_copies();
+            thread::sleep(millis(if is_futile { &[30_000] } else { &[10, 500] }));
         }
+    }
+
+    /// Copies are new data, and nothing deletes their input.
+    fn may_lack_room_for_copies(&self) -> bool {
+        self.has_store_limit() && self.note_store_usage(self.broker.stats().bytes + 2000)
     }
 
     /// Makes a call of the loop whose transaction has begun at `since`. Other members can make it fail at any time.
@@ -136,14 +143,8 @@ impl Actors<'_> {
             let input = self.read_whole_log(place, true).unwrap();
             self.wait_until_none(|| {
                 let copied = self.audit_copies().unwrap();
-                let missing = Vec::from_iter(input.numbers().filter(|number| !copied.contains(number)));
-                // Copies are new data, and nothing deletes their input.
-                let bytes = self.broker.stats().bytes + 100 * missing.len() as u64;
-                let may_lack_room = self.has_store_limit() && self.note_store_usage(bytes);
-                missing
-                    .first()
-                    .filter(|_| !may_lack_room)
-                    .map(|skipped| format!("D25: record#{skipped} was not copied"))
+                let skipped = input.numbers().find(|number| !copied.contains(number))?;
+                (!self.may_lack_room_for_copies()).then(|| format!("D25: record#{skipped} was not copied"))
             });
         }
     }

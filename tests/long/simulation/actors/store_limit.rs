@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use thalweg::queue::Queue;
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{has_reached, reach};
 use thalweg::{Error, ErrorKind, TopicPartition};
 
 use super::Actors;
@@ -12,6 +12,8 @@ use crate::models::faults::Need;
 use crate::models::jobs::JobOptions;
 use crate::plan::Feature;
 use crate::process::Phase;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
@@ -34,13 +36,22 @@ impl Actors<'_> {
         let (process, Some(limit)) = (self.process, self.store_limit()) else { return };
         let constant = if process.plan.lowers_all_caps() { BOUND_CONSTANT_IF_LOWERED } else { BOUND_CONSTANT };
         let (bytes, bound) = (self.broker.stats().bytes, self.bytes_at_open.max(limit + limit / 4) + constant);
+        let is_excused = || process.is_disturbed(Need::Everything, process.start) || Phase::Closing <= process.phase();
         assert!(
-            bytes <= bound
-                || process.is_disturbed(Need::Everything, process.start)
-                || Phase::Closing <= process.phase(),
+            bytes <= bound || bytes <= bound + 2 * self.bytes_of_live_group_state() || is_excused(),
             "D41: a store with a limit of {limit} bytes has {bytes}: {:?}",
             self.topic_sizes()
         );
+    }
+
+    pub(super) fn is_beyond_all_reserves(&self) -> bool {
+        self.store_limit().is_some_and(|limit| limit + limit * 3 / 32 + 4096 < self.broker.stats().bytes)
+    }
+
+    /// Returns what no compaction frees of the groups' log, such as the tombstones of members that have left.
+    fn bytes_of_live_group_state(&self) -> u64 {
+        let count = self.broker.topic(OFFSETS_TOPIC).map_or(0, |topic| topic.partitions());
+        (0..count).filter_map(|number| self.compacted_size(&TopicPartition::new(OFFSETS_TOPIC, number))).sum()
     }
 
     fn topic_sizes(&self) -> BTreeMap<String, u64> {
@@ -122,8 +133,14 @@ impl Actors<'_> {
                 let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
                 let freed_bytes = after.appended_bytes.wrapping_sub(after.bytes);
                 let fits_in_reserve = || is_tombstone && self.process.models().space.admit_tombstone(freed_bytes);
+                // Any write to a nearly empty topic may then be that of a handler.
+                let may_seem_follow_up = has_reached("a handler behind `take` finds the store full");
                 assert!(
-                    before.bytes.min(after.bytes) <= limit || has_freed || may_await_topic || fits_in_reserve(),
+                    before.bytes.min(after.bytes) <= limit
+                        || has_freed
+                        || may_await_topic
+                        || fits_in_reserve()
+                        || may_seem_follow_up,
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

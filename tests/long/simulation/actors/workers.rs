@@ -158,7 +158,12 @@ impl Actors<'_> {
         }
         let pushes = !is_stopped && !is_async && !is_settling && plan.sometimes(FollowUps, 2);
         if let Some(refusal) = pushes.then(|| self.push_follow_up(runner)).flatten() {
-            reach("a handler finds the store full");
+            let is_taken = runner == Runner::Take;
+            reach(if is_taken {
+                "a handler behind `take` finds the store full"
+            } else {
+                "a handler finds the store full"
+            });
             execution.ending = Ending::Postponed(POSTPONEMENT);
             return End::Fail(refusal.to_string());
         }
