@@ -167,8 +167,12 @@ impl<'a> SpaceRequest<'a> {
     }
 
     fn has_nearly_empty_target(&self) -> bool {
+        self.has_target_within(NEARLY_EMPTY_BYTES_MAX.get())
+    }
+
+    fn has_target_within(&self, bytes: u64) -> bool {
         let sizes = self.target.iter().map(|partition| partition.size().unwrap_or(0));
-        !self.target.is_empty() && sizes.sum::<u64>() + self.overhead.bytes() <= NEARLY_EMPTY_BYTES_MAX.get()
+        !self.target.is_empty() && sizes.sum::<u64>() + self.overhead.bytes() <= bytes
     }
 
     /// Returns the size that the store would have after the write.
@@ -379,7 +383,9 @@ impl Topics {
         let may_use_last_reserve = request.kind.is_caused_by_job()
             && may_fit_later(request.bytes, limit)
             && total - request.bytes <= last_ceiling;
-        total <= ceiling || may_use_last_reserve && request.has_nearly_empty_target()
+        // One letter at a time always fits, because dead jobs could otherwise not even be discarded.
+        let is_only_letter = request.kind == WriteKind::DeadLetter && request.has_target_within(0);
+        total <= ceiling || is_only_letter || may_use_last_reserve && request.has_nearly_empty_target()
     }
 
     /// Changes the kind of a write that may come from a handler without a [`HandlerScope`], such as one behind `take`. After such a

@@ -178,6 +178,7 @@ impl DiskUsage {
     /// Replaces the total. No log may be changing.
     pub(crate) fn set_bytes(&self, bytes: u64) {
         self.bytes.store(bytes, Ordering::Relaxed);
+        self.lowest_counted_bytes.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Adds `bytes` to the total.

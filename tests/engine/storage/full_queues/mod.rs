@@ -41,6 +41,7 @@ impl Store {
         let config = BrokerConfig::new().store_max_bytes(Some(limit)).store_full_policy(policy);
         let (disk, dir) = (SimulatedDisk::new(), TestDir::new());
         disk.set_capacity(Some(limit * 3 / 2 + 4 * MIB)); // as the manual advises
+        disk.set_sync_time(Duration::from_micros(100));
         let broker = disk.open_broker_with_threads(dir.dir.path(), config.clone()).unwrap();
         Store { broker, disk, dir, config, limit, peak: AtomicU64::new(0), calls: AtomicU64::new(0) }
     }

@@ -415,8 +415,8 @@ impl Actors<'_> {
             self.wait_for_jobs(queue);
         }
         let ids = process.models().jobs.ids();
-        let mut letters = self.check_state_shrinks(queue);
-        letters.extend(self.broker.dead_letters(QUEUE).unwrap());
+        self.check_state_shrinks(queue);
+        let letters = self.broker.dead_letters(QUEUE).unwrap();
         process.models().jobs.check_settled(&letters);
         self.check_purge_frees_space(queue);
         if plan.has(ShortRetention) && !process.clock().has_jumped_since(Moment::default()) {
@@ -472,11 +472,10 @@ impl Actors<'_> {
     }
 
     /// Checks that the queue tracks no job, and frees the space of those that have finished. Under a limit, dead jobs can wait for
-    /// the room of earlier letters, so this discards the letters and returns them.
-    fn check_state_shrinks(&self, queue: &Queue) -> Vec<DeadLetter> {
-        let discarded = RefCell::new(Vec::new());
+    /// the room of earlier letters, so this discards the letters.
+    fn check_state_shrinks(&self, queue: &Queue) {
         let collect = |letter: &DeadLetter| {
-            discarded.borrow_mut().push(letter.clone());
+            self.process.models().jobs.select_for_discard(letter);
             true
         };
         self.wait_until_none(|| {
@@ -503,6 +502,5 @@ impl Actors<'_> {
             };
             partitions.into_iter().find(holds_jobs).map(|state| format!("the queue still holds {len} jobs: {state:?}"))
         });
-        discarded.into_inner()
     }
 }

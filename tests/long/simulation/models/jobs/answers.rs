@@ -314,6 +314,7 @@ impl Jobs {
 
     /// Checks the queue after all jobs have ended.
     pub(crate) fn check_settled(&self, dead_letters: &[DeadLetter]) {
+        let dead_letters = &[dead_letters, &self.discarded].concat();
         for letter in dead_letters {
             let number = self.number_of(letter.job_id().unwrap());
             number.inspect(|number| self.check_failure_reason(*number, &letter.message));

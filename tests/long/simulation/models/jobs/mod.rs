@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::Durability;
-use thalweg::queue::{JobId, Priority};
+use thalweg::queue::{DeadLetter, JobId, Priority};
 use thalweg::scheduler::{has_reached, reach};
 
 use self::recurring::Recurring;
@@ -145,6 +145,8 @@ pub(crate) struct Jobs {
     last_process_end: i64,
     /// The pairs of an older and a newer job with one `replace` key that were redriven together.
     redriven_versions: Vec<(usize, usize, Moment)>,
+    /// The dead letters that may have been discarded.
+    discarded: Vec<DeadLetter>,
     is_redriving: bool,
     is_purging: bool,
     /// The job of each call in progress that runs jobs now, or `None` for all jobs.
@@ -219,6 +221,7 @@ impl Jobs {
             downtimes: Vec::new(),
             last_process_end: i64::MAX,
             redriven_versions: Vec::new(),
+            discarded: Vec::new(),
             is_redriving: false,
             is_purging: false,
             hurrying: Vec::new(),
@@ -354,6 +357,10 @@ impl Jobs {
         self.is_redriving = true;
         (self.jobs[number].redriven, self.jobs[number].purged) = (Some(Moment::NEVER), None);
         self.jobs[number].ended.take_if(|(_, status)| *status == "dead");
+    }
+
+    pub(crate) fn select_for_discard(&mut self, letter: &DeadLetter) {
+        self.discarded.push(letter.clone());
     }
 
     pub(crate) fn end_redrive(&mut self) {
