@@ -69,7 +69,7 @@ const LAST_RESERVE_BYTES: Cap<u64> = Cap::new(512 << 10, 4096);
 const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// A partition may always have this much state of retries and failure reasons.
-const SMALL_JOB_STATE_BYTES_MAX: u64 = 64 << 10;
+const SMALL_JOB_STATE_BYTES_MAX: Cap<u64> = Cap::new(64 << 10, 512);
 
 /// How long a job waits after its handler has lacked space.
 const POSTPONEMENT: Duration = Duration::from_secs(1);
@@ -344,7 +344,7 @@ impl Topics {
     pub(crate) fn has_room_for_job_state(&self, bytes: impl FnOnce() -> u64) -> bool {
         let Some(limit) = self.disk_usage().limit_bytes() else { return true };
         let bytes = bytes();
-        bytes <= SMALL_JOB_STATE_BYTES_MAX
+        bytes <= SMALL_JOB_STATE_BYTES_MAX.get()
             || self.with_reserves(limit, |reserves| {
                 reserves.level(limit).saturating_add(bytes) <= reserves.ceiling(WriteKind::FollowUp, limit)
             })

@@ -53,7 +53,7 @@ fn warning_names_what_takes_the_space_once_a_minute() {
         let store = Store::new(MIB);
         let mails = store.queue("mails", 1);
         let warnings = capture_warnings(|| {
-            fill(&mails, 10_000);
+            while mails.job([7; 10_000]).push().wait().is_ok() {} // one at a time, so that this thread logs the refusal
             store.fail_all(&mails);
             for _ in 0..2 {
                 thread::sleep(Duration::from_secs(40));

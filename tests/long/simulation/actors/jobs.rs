@@ -429,6 +429,9 @@ impl Actors<'_> {
                 ids.iter().find(is_remembered).map(|job| format!("job#{} is still remembered", job.0))
             });
         }
+        if self.has_store_limit() && !self.has_successor && one_in(2) {
+            self.go_through_outage();
+        }
         self.check_empty_queue_accepts_job(queue);
     }
 

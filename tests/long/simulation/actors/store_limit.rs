@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::queue::Queue;
+use thalweg::queue::{Delivery, End, Queue, QueueConfig};
 use thalweg::scheduler::{has_reached, reach};
 use thalweg::{Error, ErrorKind, TopicPartition};
 
@@ -10,10 +10,14 @@ use super::Actors;
 use super::jobs::QUEUE;
 use crate::models::faults::Need;
 use crate::models::jobs::JobOptions;
+use crate::models::jobs::answers::failure_reason;
 use crate::plan::Feature;
 use crate::process::Phase;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+const OUTAGE_QUEUE: &str = "failing-jobs";
+const OUTAGE_JOBS_MAX: usize = 80;
 
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
@@ -63,6 +67,33 @@ impl Actors<'_> {
             (topic.name().to_owned(), bytes)
         });
         sizes.collect()
+    }
+
+    /// Fills the store with the jobs of another queue, which fail before and after a redrive. The load has too few jobs for that.
+    pub(super) fn go_through_outage(&self) {
+        self.process.allow(false, false); // no branch would have workers for this queue
+        self.process.note("* an outage begins");
+        let config = QueueConfig::new().max_attempts(1);
+        let queue = self.broker.queue_with(OUTAGE_QUEUE, config).unwrap();
+        let push = |_: &usize| {
+            self.note_store_usage(self.broker.stats().bytes);
+            queue.job("a mail").push().wait().is_ok()
+        };
+        let count = (0..OUTAGE_JOBS_MAX).take_while(push).count();
+        let fail_all = || {
+            let fail = |job: &Delivery| {
+                self.check_store_bound();
+                End::Fail(failure_reason(job.offset() as usize))
+            };
+            self.wait_until_none(|| {
+                queue.run_due(fail).unwrap();
+                (!queue.is_empty().unwrap()).then(|| "D41: failing jobs do not end".to_owned())
+            });
+        };
+        fail_all();
+        assert!(self.broker.redrive(OUTAGE_QUEUE, |_| true, None).is_ok() || self.is_beyond_all_reserves());
+        fail_all();
+        assert_eq!(self.broker.discard(OUTAGE_QUEUE, |_| true).unwrap(), count, "D41: a discard omits dead jobs");
     }
 
     /// Checks that what finished jobs have left behind keeps no push from succeeding. Only other records may fill the store.

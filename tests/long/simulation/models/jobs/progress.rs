@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use thalweg::scheduler::has_reached;
+
 use super::{
     Ending, JOB_TIMEOUT, Job, Jobs, RAISED_JOB_TIMEOUT, RETRY_BACKOFF, RETRY_BACKOFF_MAX, Run, STARTS_PER_SECOND,
 };
@@ -86,6 +88,7 @@ impl Jobs {
             Ending::Failed => last.and_then(|run| run.retry_after).unwrap_or(RETRY_BACKOFF_MAX),
             _ => return false,
         };
+        let wait = if has_reached("retries share a due time") { 2 * wait + Duration::from_secs(1) } else { wait };
         end.time + wait < since.time && !self.may_be_dead(job, since)
     }
 
