@@ -9,7 +9,7 @@ use super::{MIB, SECOND, Store, fill};
 use crate::log_capture::capture_warnings;
 use crate::support::{HOUR, block_on, in_virtual_time};
 
-const VALUE: [u8; 20_000] = [7; 20_000];
+const VALUE: [u8; 12_000] = [7; 12_000];
 
 /// Defends D41.
 #[test]
