@@ -391,15 +391,15 @@ impl Topics {
     /// Changes the kind of a write that may come from a handler without a [`HandlerScope`], such as one behind `take`. After such a
     /// handler has lacked space, that holds for the writes of its thread, and for all writes to nearly empty topics.
     fn recognise_follow_up<'a>(&self, request: SpaceRequest<'a>) -> SpaceRequest<'a> {
-        let threads = self.admission.reserves.lock().handler_threads.clone();
-        if request.kind != WriteKind::New || threads.is_empty() {
+        if request.kind != WriteKind::New || self.admission.reserves.lock().handler_threads.is_empty() {
             return request;
         }
         let (now, is_nearly_empty) = (self.layout.clock.instant(), request.has_nearly_empty_target());
         let matches = |(thread, until): &(ThreadId, Instant)| {
             now < *until && (is_nearly_empty || *thread == thread::current().id())
         };
-        if threads.iter().any(matches) { SpaceRequest { kind: WriteKind::FollowUp, ..request } } else { request }
+        let is_follow_up = self.admission.reserves.lock().handler_threads.iter().any(matches);
+        if is_follow_up { SpaceRequest { kind: WriteKind::FollowUp, ..request } } else { request }
     }
 
     #[cold]

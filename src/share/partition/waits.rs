@@ -69,8 +69,9 @@ impl SharePartition {
         let obstacle = obstacle.or(next_permit.map(|time| WaitReason::RateLimit { until: wall_time(time) }));
         let obstacle = obstacle.or(limit.map(|setting| WaitReason::Limit { setting: setting.to_owned() }));
         let last_delivery = (0 < state.counters.acquired).then(|| wall_time(state.last_delivery));
-        let letter_failure =
-            state.dead_letter_failure.as_ref().filter(|_| offset.is_none() && 0 < state.in_flight.archiving_count());
+        // Letters that wait for room keep no job from running.
+        let is_held_by_letters = 0 < state.in_flight.archiving_count() && !state.do_letters_wait_for_room();
+        let letter_failure = state.dead_letter_failure.as_ref().filter(|_| offset.is_none() && is_held_by_letters);
         let (write_failure, letter_failure) =
             (state.write_failure.clone(), letter_failure.map(|(error, _)| error.clone()));
         drop(state); // a record may have to be read from disk

@@ -15,6 +15,7 @@ fn store_after_outage() -> (Store, usize) {
     store.fail_all(&mails);
     assert!(store.broker.dead_letters("mails").unwrap().len() < ids.len(), "all letters fit");
     assert!(matches!(mails.status(ids[ids.len() - 1]).unwrap(), JobStatus::Dead { .. }));
+    assert_eq!(mails.why_waiting().unwrap(), None, "a health check would fail");
     (store, ids.len())
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use thalweg::queue::{JobStatus, WaitReason};
-use thalweg::scheduler::has_reached;
 
 use super::{Job, Jobs};
 use crate::history::Moment;
@@ -85,7 +84,6 @@ impl Jobs {
             Some(WaitReason::Scheduled { until }) => is_for_job && job.options.due == Some(*until),
             Some(WaitReason::Storage { error }) => {
                 plan.may_lower_caps() && plan.has(Feature::ClockJumps) && error.contains("before it was set back")
-                    || !is_for_job && has_reached("a dead job waits for room") && error.contains("store.max.bytes")
             }
             Some(_) if is_paused => false,
             Some(WaitReason::NoWorker | WaitReason::WorkersBusy) => !is_for_job || job.status_before(start).is_none(),
