@@ -128,16 +128,22 @@ fn tombstones_get_their_whole_reserve_in_a_store_that_is_far_above_its_limit() {
     broker.create_topic("t", 1, without_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
     broker.create_topic("filler", 1, without_fsync()).unwrap();
     let producer = broker.producer(thalweg::ProducerConfig::new().enable_idempotence(false)).unwrap();
-    producer.send(thalweg::ProducerRecord::tombstone("t", &[7; 4000])).unwrap().wait().unwrap();
-    let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &Default::default()).unwrap();
-    let tombstone = Bytes::from(fetched.slices().next().unwrap().to_vec());
+    // Each has its own key, because a compaction would otherwise free the reserve again.
+    let encode = |key: u8| {
+        let sent = producer.send(thalweg::ProducerRecord::tombstone("filler", &[key; 4000])).unwrap().wait().unwrap();
+        let log = broker.partition(&TopicPartition::new("filler", 0)).unwrap();
+        let mut batch = log.fetch(sent.offset, &Default::default()).unwrap().slices().next().unwrap().to_vec();
+        batch[..8].fill(0); // a client sends no base offset
+        Bytes::from(batch)
+    };
+    let tombstones = Vec::from_iter((0..40).map(encode));
     for _ in 0..8 {
         producer.send(thalweg::ProducerRecord::new("filler", &vec![7; LIMIT as usize / 4])).unwrap().wait().unwrap();
     }
     broker.close().unwrap();
     serve_limited(dir.path(), StoreFullPolicy::Refuse, |_, wire| {
-        let count = (0..1000).take_while(|_| send(wire, &tombstone) == Code::None).count();
-        assert_eq!(count, LIMIT as usize / 16 / tombstone.len());
+        let count = tombstones.iter().take_while(|tombstone| send(wire, tombstone) == Code::None).count();
+        assert_eq!(count, LIMIT as usize / 16 / tombstones[0].len());
     });
 }
 
