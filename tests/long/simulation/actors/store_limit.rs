@@ -1,6 +1,7 @@
 //! The rules of `store.max.bytes`: what a full store refuses, how large it gets, and that it drains (D41).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use thalweg::queue::{Delivery, End, Queue, QueueConfig};
 use thalweg::scheduler::{has_reached, reach};
@@ -18,6 +19,7 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 const OUTAGE_QUEUE: &str = "failing-jobs";
 const OUTAGE_JOBS_MAX: usize = 80;
+const WINDOWS_MAX: usize = 150;
 
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
@@ -94,6 +96,24 @@ impl Actors<'_> {
         assert!(self.broker.redrive(OUTAGE_QUEUE, |_| true, None).is_ok() || self.is_beyond_all_reserves());
         fail_all();
         assert_eq!(self.broker.discard(OUTAGE_QUEUE, |_| true).unwrap(), count, "D41: a discard omits dead jobs");
+        if self.process.plan.has(Feature::KeyWindows) {
+            self.fill_with_windows(&queue);
+        }
+    }
+
+    /// Runs a chain of jobs whose unique keys outlast them, and take more than the limit together.
+    fn fill_with_windows(&self, queue: &Queue) {
+        let push =
+            |number: usize| queue.job("a mail").unique_for(number.to_string(), Duration::from_secs(86_400)).push();
+        let mut numbers = 1..WINDOWS_MAX;
+        let push_next = |_: &Delivery| {
+            self.check_store_bound();
+            let refusal = numbers.next().and_then(|number| push(number).wait().err());
+            refusal.inspect(|error| self.check_refusal_of_follow_up(error));
+        };
+        if push(0).wait().is_ok() {
+            queue.run_due(push_next).unwrap();
+        }
     }
 
     /// Checks that what finished jobs have left behind keeps no push from succeeding. Only other records may fill the store.
