@@ -63,7 +63,7 @@ impl OutcomeReclaimer {
     }
 }
 
-/// What a round gives up. The lists have one entry for each tracker.
+/// The outcomes and windows that a round gives up. The lists have one entry for each tracker.
 struct Choice {
     outcomes: Vec<Vec<ExpendableOutcome>>,
     windows: Vec<Vec<KeyHash>>,

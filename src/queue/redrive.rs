@@ -65,7 +65,7 @@ impl<'a> DeadLetterRedrive<'a> {
         appended.into_iter().map(finish).map(is_handled).collect()
     }
 
-    /// Makes room for the next letters, and returns whether the redrive may go on.
+    /// Makes room for the next letters, and returns whether the redrive may continue.
     fn admit(&mut self, request: SpaceRequest<'_>) -> bool {
         if !self.is_refused {
             self.engine.topics.admit_accepted_work(request);

@@ -175,7 +175,7 @@ impl TimingWheel {
         }
     }
 
-    /// Has the store admit the next copies of entries, and returns how many bytes they may have. A full store first frees the originals of
+    /// Requests admission for the next copies of entries, and returns how many bytes they may have. A full store first frees the originals of
     /// the earlier copies, and the finished jobs among them, which are kept until the commit.
     fn admit_copies(&mut self, schedule: &Schedule) -> u64 {
         let request = SpaceRequest::new(WriteKind::Move, 1);

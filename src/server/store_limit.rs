@@ -133,7 +133,7 @@ impl StoreLimit {
         count as u64 * PRODUCER_STATE_BYTES <= self.max_snapshot_bytes()
     }
 
-    /// Has the store admit `batch`. Only a call that `may_block` makes room for it.
+    /// Requests admission for `batch`. Only a call that `may_block` makes room for it.
     pub(super) fn admit_batch(
         &self,
         engine: &Engine,
@@ -144,7 +144,7 @@ impl StoreLimit {
         self.admit(engine, SpaceRequest::for_batch(partition, batch), batch.len() as u64, may_block)
     }
 
-    /// Has the store admit the markers of `partitions`, which blocks. If all are compacted, the transaction may have only tombstones.
+    /// Requests admission for the markers of `partitions`, which blocks. If all are compacted, the transaction may have only tombstones.
     pub(super) fn admit_markers(&self, engine: &Engine, partitions: &[Arc<Partition>], len: u64) -> Result<()> {
         let is_compacted = |it: &Arc<Partition>| it.log().is_ok_and(|log| log.config().get_cleanup_policy().compacts());
         let kind = if partitions.iter().all(is_compacted) { WriteKind::Tombstone } else { WriteKind::New };

@@ -77,7 +77,7 @@ const POSTPONEMENT: Duration = Duration::from_secs(1);
 /// How often a writer that waits for space tries to free some.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a write means for a full store.
+/// The kind of a write, which determines its ceiling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     /// Records, jobs and scheduled records. They may not exceed the limit.
@@ -86,9 +86,9 @@ pub(crate) enum WriteKind {
     Result,
     /// Tombstones and their markers. They may add a sixteenth of the limit to a full store, however full it is.
     Tombstone,
-    /// What a dead letter adds to its job. It may exceed the limit by a sixteenth. No worker frees it, so it leaves room for follow-ups.
+    /// The bytes that a dead letter adds to its job. They may exceed the limit by a sixteenth. No worker frees them, so they leave room for follow-ups.
     DeadLetter,
-    /// What a handler writes, such as the next job. It may exceed the limit by three 32nds. It is no move, because the handler may fail.
+    /// A write of a handler, such as the next job. It may exceed the limit by three 32nds. It is no move, because the handler may fail.
     FollowUp,
     /// The copy of a record whose original can then be freed, such as a due or a redriven one.
     Move,
@@ -104,7 +104,7 @@ impl WriteKind {
     }
 }
 
-/// What a call may do if its write does not fit. The released calls differ in this.
+/// The steps that a call may take if its write does not fit. The released calls differ in this.
 #[derive(Clone, Copy)]
 pub(crate) enum Patience<'a> {
     /// It does not block, and frees nothing.
@@ -332,7 +332,7 @@ impl Topics {
         self.ceiling(WriteKind::Move).saturating_sub(self.disk_usage().counted_bytes())
     }
 
-    /// Returns whether a redrive may go on with the jobs that wait for their letters. They grow by their ids, and must leave room for
+    /// Returns whether a redrive may continue with the jobs that wait for their letters. They grow by their ids, and must leave room for
     /// their handlers. The caller must hold no lock.
     pub(crate) fn has_room_to_revive_jobs(&self) -> bool {
         self.admit(SpaceRequest::new(WriteKind::DeadLetter, 0), Patience::Evict).is_ok()

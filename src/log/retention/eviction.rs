@@ -1,4 +1,4 @@
-//! What `drop-oldest` deletes from one log: its oldest segment, or the first part of one that is too large for that.
+//! The eviction from one log. `drop-oldest` deletes its oldest segment, or the first part of a segment that is too large.
 
 use super::delete_segments::{RetentionStats, is_deletable, largest_timestamp, remove_first_segments};
 use crate::error::Result;

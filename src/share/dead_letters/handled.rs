@@ -28,7 +28,7 @@ use crate::types::Offset;
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
 const DEAD_LETTERS_HANDLED_PER_SYNC: Cap<usize> = Cap::new(500, 2);
 
-/// What becomes of the dead letters that a call selects.
+/// The action that a call takes on the dead letters that it selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LetterHandling {
     Redrive,

@@ -7,7 +7,7 @@ use crate::error::{ErrorKind, Result};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
-/// What one partition has been searched for letters so far. Each process reads a record at most once.
+/// The state of the search for letters in one partition. Each process reads a record at most once.
 #[derive(Debug, Default)]
 pub(in crate::share) struct LetterPositions {
     searched_below: Offset,

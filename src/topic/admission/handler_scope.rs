@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind};
 const STORE_IS_FULL: &str = "the store is full";
 const DISK_IS_FULL: &str = "the disk is full";
 
-/// What a scope adds to the reason for a failure, before one of those messages.
+/// The text that a scope adds to the reason for a failure, before one of those messages.
 const REFUSED_IN_SCOPE: &str = "; a write of the handler has failed because ";
 
 thread_local! {

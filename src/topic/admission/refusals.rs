@@ -31,7 +31,7 @@ pub struct RefusedWrites {
     pub last_at: Timestamp,
     /// Whether the store is still too full for that write.
     pub is_store_full: bool,
-    /// What takes the most space now, and what frees it. The wording may change.
+    /// The topics that take the most space now, and the remedy for each. The wording may change.
     pub explanation: String,
 }
 

@@ -126,7 +126,7 @@ impl Partition {
         })
     }
 
-    /// Has the store admit an encoded batch for this partition.
+    /// Requests admission for an encoded batch for this partition.
     pub(crate) fn admit(self: &Arc<Self>, batch: &[u8]) -> Result<()> {
         let Some(topics) = self.flusher.reclaimer.topics() else { return Ok(()) };
         topics

@@ -67,7 +67,7 @@ impl Actors<'_> {
             let is_quiet =
                 process.phase() == Phase::Settling && process.phase_start().time + QUIET_TIME < process.now().time;
             if is_quiet && self.has_store_limit() {
-                process.models().jobs.recurring.stop_attending(); // nobody sees whether the store has room for an occurrence
+                process.models().jobs.recurring.stop_attending(); // no actor checks whether the store has room for an occurrence
             }
             thread::sleep(if is_quiet { QUIET_TIME } else { Duration::from_millis(250) });
         }
