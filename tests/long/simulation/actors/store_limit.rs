@@ -24,7 +24,7 @@ const WINDOWS_MAX: usize = 150;
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
 
-/// What a store may have beyond 1.25 times its limit, and the same in a run that lowers all of the reserves.
+/// The bytes that a store may have beyond 1.25 times its limit, and the same in a run that lowers all of the reserves.
 const BOUND_CONSTANT: u64 = 2 << 20;
 const BOUND_CONSTANT_IF_LOWERED: u64 = 12 << 10;
 
