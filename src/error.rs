@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::types::TopicPartition;
+use crate::types::{Offset, TopicPartition};
 
 mod context;
 mod exhausted;
@@ -41,6 +41,7 @@ struct ErrorInner {
     partition: Option<TopicPartition>,
     file: Option<PathBuf>,
     file_pos: Option<u64>,
+    next_readable_offset: Option<Offset>,
     /// The file system resource that ran out, if that caused the error.
     exhausted_resource: Option<ExhaustedResource>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
@@ -55,6 +56,7 @@ impl Error {
             partition: None,
             file: None,
             file_pos: None,
+            next_readable_offset: None,
             exhausted_resource: None,
             source: None,
         }))
@@ -135,6 +137,12 @@ impl Error {
         self.modify_inner(|inner| inner.file_pos = Some(file_pos))
     }
 
+    /// Adds the offset after the unreadable ones to a `CorruptRecord`. It is at least one above the first of them.
+    pub(crate) fn readable_from(self, next: Offset) -> Self {
+        let ErrorKind::CorruptRecord { offset, .. } = *self.kind() else { return self };
+        self.modify_inner(|inner| inner.next_readable_offset = Some(next.max(offset.saturating_add(1))))
+    }
+
     pub(crate) fn caused_by(self, source: impl StdError + Send + Sync + 'static) -> Self {
         self.modify_inner(|inner| inner.source = Some(Arc::new(source)))
     }
@@ -199,6 +207,27 @@ impl Error {
     /// Returns the position of the error in [`file`](Error::file), in bytes from the start.
     pub fn file_pos(&self) -> Option<u64> {
         self.0.file_pos
+    }
+
+    /// Returns the offset at which a reader can continue after a [`CorruptRecord`](ErrorKind::CorruptRecord) from a local fetch or poll.
+    ///
+    /// The offsets in between are unreadable. They are those of one batch, unless the damage also hides the start of the next one.
+    /// The result is `None` for other errors, and if the end of the damage is unknown.
+    ///
+    /// ```
+    /// use thalweg::{FetchOptions, Offset, Partition, Records};
+    ///
+    /// fn read_intact(log: &Partition, mut offset: Offset) -> thalweg::Result<Records> {
+    ///     loop {
+    ///         match log.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)) {
+    ///             Err(error) => offset = error.next_readable_offset().ok_or(error)?,
+    ///             records => return records,
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn next_readable_offset(&self) -> Option<Offset> {
+        self.0.next_readable_offset
     }
 
     /// Returns whether the same call can succeed later, with the same arguments and without reopening the broker.

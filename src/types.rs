@@ -90,6 +90,16 @@ impl TopicPartition {
         TopicPartition { topic: topic.into(), partition }
     }
 
+    /// Like [`new`](TopicPartition::new), for any borrowed string, such as a `&String`.
+    ///
+    /// ```
+    /// let name = format!("shard.{}", 7);
+    /// assert_eq!(thalweg::TopicPartition::of(&name, 0).topic(), name);
+    /// ```
+    pub fn of(topic: &str, partition: i32) -> Self {
+        TopicPartition::new(topic, partition)
+    }
+
     /// Returns the topic's name.
     pub fn topic(&self) -> &str {
         &self.topic
@@ -182,22 +192,32 @@ pub enum OnCorruption {
     Truncate,
     /// Truncates the log at the first corruption, and saves everything after it in files that end in `.corrupt`.
     Quarantine,
+    /// Drops only the corrupt batches, as [`RepairOptions::drop_damaged`](crate::admin::RepairOptions::drop_damaged) does, and
+    /// records their offsets as a [possible loss](crate::manual::durability#possible-losses). All other records keep their offsets.
+    /// If that repair fails, for example without space for a copy of the segment, the partition behaves as with `Fail`.
+    Skip,
 }
 
 impl OnCorruption {
-    /// Returns the name used in topic files and properties: `fail`, `truncate` or `quarantine`.
+    /// Returns the name used in topic files and properties: `fail`, `truncate`, `quarantine` or `skip`.
     pub fn name(self) -> &'static str {
         match self {
             OnCorruption::Fail => "fail",
             OnCorruption::Truncate => "truncate",
             OnCorruption::Quarantine => "quarantine",
+            OnCorruption::Skip => "skip",
         }
+    }
+
+    /// Returns whether recovery ends the log at corruption.
+    pub(crate) fn truncates(self) -> bool {
+        matches!(self, OnCorruption::Truncate | OnCorruption::Quarantine)
     }
 
     /// Parses a name returned by [`name`](OnCorruption::name).
     #[doc(hidden)]
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine];
+        let all = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine, OnCorruption::Skip];
         all.into_iter().find(|choice| choice.name() == name)
     }
 }

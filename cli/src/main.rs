@@ -13,6 +13,7 @@ mod position;
 mod properties;
 mod queue_part;
 mod queue_settings;
+mod readers;
 mod record_format;
 mod refusals;
 mod replica_status;

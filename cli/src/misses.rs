@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde_json::{Value, json};
 use thalweg::Connection;
-use thalweg::admin::MissedRecords;
+use thalweg::admin::{GroupOffset, MissedRecords};
 
 use crate::numbers::MetricsSnapshot;
 use crate::units::{pluralize, time_text};
@@ -49,4 +49,13 @@ impl Misses {
 
 pub(crate) fn describe_miss(missed: &MissedRecords) -> String {
     format!("{}  {missed}", time_text(missed.last_at))
+}
+
+/// Describes the deleted records between a group's committed offset and the log start, if there are any.
+pub(crate) fn describe_gap(group: &str, offset: &GroupOffset) -> Option<String> {
+    let (committed, start) = (offset.committed.as_ref()?.offset(), offset.start?);
+    (0 < offset.deleted_unread && committed < start).then(|| {
+        let (records, last) = (pluralize(offset.deleted_unread, "record"), start - 1);
+        format!("group {group:?} has missed {records} of {}: offsets {committed} to {last} were deleted before it had committed them", offset.partition)
+    })
 }

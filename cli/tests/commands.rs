@@ -12,6 +12,7 @@ mod processes;
 mod queues;
 #[path = "../../tests/long/random.rs"]
 mod random;
+mod readers;
 mod released;
 #[cfg(unix)]
 mod replica;

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use crate::clock::{Clock, SystemClock};
 use crate::entries::CLEAN_SHUTDOWN;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{DeviceCheck, OnMissingFiles};
+use crate::log::{DeviceCheck, LastShutdown, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{BorrowMark, CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, RunningMarker, read_up_to};
 use crate::topic::{DataDirectoryLock, JournalReplay, list_data_directory, replay_journals};
@@ -26,7 +26,8 @@ pub(super) struct LockedDirectory {
     preview: Option<Arc<CopyOnWriteDisk>>,
     /// When the directory's entries had last changed. Every open changes them.
     changed_at: Option<SystemTime>,
-    _lock: DataDirectoryLock,
+    /// `None` if an opening broker holds the lock.
+    _lock: Option<DataDirectoryLock>,
     _mark: Option<BorrowMark>,
 }
 
@@ -59,8 +60,22 @@ impl LockedDirectory {
             entries,
             preview,
             changed_at,
-            _lock: directory_lock,
+            _lock: Some(directory_lock),
             _mark: (!is_preview).then_some(mark),
+        })
+    }
+
+    /// Describes a directory that an opening broker has locked.
+    pub(super) fn of_opening_broker(path: &Path, disk: Arc<dyn Disk>, exit: LastShutdown) -> Result<Self> {
+        Ok(LockedDirectory {
+            path: path.to_owned(),
+            entries: list_data_directory(&*disk, path)?,
+            disk,
+            may_have_lost_unsynced_writes: !matches!(exit, LastShutdown::Close | LastShutdown::Kill),
+            preview: None,
+            changed_at: None,
+            _lock: None,
+            _mark: None,
         })
     }
 

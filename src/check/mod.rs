@@ -32,6 +32,7 @@ mod verify;
 pub use dump::file::{DumpOptions, dump};
 pub use finding::{Finding, Severity};
 pub use repair::directory::{LostRecords, RepairOptions, RepairReport, RepairStep, repair};
+pub(crate) use repair::on_open::skip_corrupt_batches;
 pub use verify::directory::verify;
 pub use verify::live::verify_live;
 pub use verify::report::Verification;

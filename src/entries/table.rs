@@ -241,10 +241,11 @@ entry_kinds! {
         ///
         /// If lost: Some work is repeated.
         COMPACTION_PROGRESS_FILE = ["thalweg-compaction"]: log, Checksummed, Regular, Omitted;
-        /// Shows that the application deletes this partition's records itself, so that it has not finished with the others.
+        /// Shows that the application deletes this partition's records itself, so that it has not finished with the others. It is
+        /// empty unless the application has called `release`.
         ///
         /// If lost: Retention deletes those without a warning, until the application deletes records again.
-        SPOOL_MARKER_FILE = ["thalweg-spool"]: log, Empty, Regular, Omitted;
+        SPOOL_MARKER_FILE = ["thalweg-spool"]: log, Opaque, Regular, Omitted;
         /// A second copy of `<topic>.topic`, in the topic's first existing partition. Beside the original, its name could be
         /// too long.
         ///

@@ -125,7 +125,7 @@ pub enum ErrorKind {
     },
     /// A log contains corrupt data: a checksum, a length or an ordering is wrong.
     CorruptRecord {
-        /// The first unreadable offset. A consumer can continue by seeking past it.
+        /// The first unreadable offset. A consumer can continue at [`next_readable_offset`](super::Error::next_readable_offset).
         offset: Offset,
         /// The check that failed.
         reason: String,

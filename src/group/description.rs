@@ -94,8 +94,8 @@ pub struct GroupOffset {
     pub start: Option<Offset>,
     /// The offset after the last readable record. `None` if the partition does not exist, is offline or is damaged.
     pub end: Option<Offset>,
-    /// The number of offsets that were deleted, by retention or on request, before the group had committed them.
-    /// Counted since the broker was opened.
+    /// The number of records that were deleted before the group had read them. A [`ReadOnlyBroker`](crate::ReadOnlyBroker) gives those
+    /// between the committed offset and the log start. A broker begins with that number at its open, and adds later deletions.
     pub deleted_unread: u64,
 }
 

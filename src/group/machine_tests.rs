@@ -192,6 +192,7 @@ fn explicit_expire_timestamp_overrides_retention() {
             commit_timestamp: 1000,
             expire_timestamp: Some(expire_timestamp),
             topic_id: None,
+            offsets_without_records: 0,
         };
         harness.apply(vec![offset_record("g", &partition(number), Some(committed))], 0);
     }

@@ -33,7 +33,7 @@ mod topic_index;
 
 pub(crate) use coordinator::GroupCoordinator;
 pub(crate) use coordinator::administration::SHARE_PROTOCOL_TYPE;
-pub(crate) use coordinator::start_offsets::is_placeholder_for_new_partition;
+pub(crate) use coordinator::start_offsets::is_start_placeholder;
 pub(crate) use coordinator::transactional::TransactionalCommit;
 #[cfg(feature = "server")]
 pub(crate) use coordinator::wire;

@@ -83,7 +83,7 @@ impl<'p> GroupsSnapshot<'p> {
         for offset in &mut description.offsets {
             fill_log_start_and_end_offsets(offset, self.layout.open_read_only(&offset.partition));
         }
-        Ok(description)
+        Ok(self.with_deleted_unread(description))
     }
 
     /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
@@ -100,9 +100,19 @@ impl<'p> GroupsSnapshot<'p> {
                     opened.entry(offset.partition.clone()).or_insert_with(open).clone(),
                 );
             }
-            Some(group)
+            Some(self.with_deleted_unread(group))
         });
         described.collect()
+    }
+
+    /// Adds the records between each committed offset and the log start.
+    fn with_deleted_unread(&self, mut description: GroupDescription) -> GroupDescription {
+        let group = self.machine.group(&description.listing.group).filter(|_| !description.listing.is_internal());
+        for offset in description.offsets.iter_mut().filter(|offset| offset.committed.is_some()) {
+            let stored = group.and_then(|group| group.offsets.get(&offset.partition));
+            offset.deleted_unread = stored.zip(offset.start).map_or(0, |(stored, start)| stored.missed_below(start));
+        }
+        description
     }
 
     /// Returns the names of all share groups.

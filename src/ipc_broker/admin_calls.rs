@@ -66,6 +66,7 @@ calls! {
     78 AtMostOnce CancelScheduled { id: ScheduledId } -> bool = |broker: &Broker| broker.cancel_scheduled(id);
     79 Idempotent EnforceRetention {} -> u64 = |broker: &Broker| broker.enforce_retention();
     80 Idempotent Compact {} -> Compacted = |broker: &Broker| broker.compact_now();
+    125 Idempotent CompactFully {} -> Compacted = |broker: &Broker| broker.compact_fully();
     81 AtMostOnce Checkpoint { target: PathBuf } -> BackupReport = |broker: &Broker| broker.checkpoint(target);
     82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
     86 Idempotent GetRecoveryReport {} -> String = |broker: &Broker| Ok(broker.recovery().to_string());
@@ -88,10 +89,16 @@ calls! {
 wire_struct! { Compacted { bytes_read, bytes_written, bytes_removed, records_removed } }
 wire_enum! { OffsetReset { 0 Earliest, 1 Latest, 2 To(offset), 3 ShiftBy(count), 4 ToTime(time), 5 ByDuration(age) } }
 
+/// A comment among the settings of [`AlterTopic`]. It shows that the client omits `retention.groups` only if that is empty.
+pub(super) const KNOWS_RETENTION_GROUPS: &str = "#retention.groups";
+
 /// Returns the settings `requested`, with the `current` values of those that the client's release does not know.
 fn keep_unmentioned_settings(current: &TopicConfig, requested: &Properties) -> Result<TopicConfig> {
     let (current, always_listed) = (current.to_properties(), TopicConfig::new().to_properties());
-    let kept = current.iter().filter(|(key, _)| always_listed.iter().any(|(listed, _)| listed == key));
+    let keeps_groups = !with_borrowed_properties(requested).any(|(key, _)| key == KNOWS_RETENTION_GROUPS);
+    let kept = current.iter().filter(|(key, _)| {
+        always_listed.iter().any(|(listed, _)| listed == key) || keeps_groups && *key == "retention.groups"
+    });
     let kept = kept.map(|(key, value)| (*key, value.as_str()));
     TopicConfig::from_stored_properties(kept.chain(with_borrowed_properties(requested)))
 }

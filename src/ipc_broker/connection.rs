@@ -288,7 +288,9 @@ impl Connection {
 
     /// See [`Broker::alter_topic`].
     pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
-        self.change_topics(AlterTopic { name: name.to_owned(), config: checked_properties(&config)? })
+        let mut config = checked_properties(&config)?;
+        config.push((KNOWS_RETENTION_GROUPS.to_owned(), String::new()));
+        self.change_topics(AlterTopic { name: name.to_owned(), config })
     }
 
     /// See [`Broker::create_partitions`].
@@ -312,7 +314,7 @@ impl Connection {
     }
 
     /// Deletes records like [`delete_records`](Connection::delete_records), but does not mark the partition as a
-    /// [spool](crate::manual::retention#a-spool). This is the call for an operator's tool.
+    /// [spool](crate::manual::buffer). This is the call for an operator's tool.
     pub fn delete_records_once(&self, partition: &TopicPartition, before: Offset) -> Result<Offset> {
         match self.administer(DeleteRecordsOnce { partition: partition.clone(), before }) {
             // An owner that lacks the call marks no spools.
@@ -422,6 +424,14 @@ impl Connection {
     /// See [`Broker::compact_now`].
     pub fn compact_now(&self) -> Result<Compacted> {
         self.administer(Compact {})
+    }
+
+    /// See [`Broker::compact_fully`]. An owner of release 0.1.7 or earlier omits the active segments.
+    pub fn compact_fully(&self) -> Result<Compacted> {
+        match self.administer(CompactFully {}) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }) => self.compact_now(),
+            compacted => compacted,
+        }
     }
 
     /// See [`Broker::backup`]. The caller must be root or the owner's user.

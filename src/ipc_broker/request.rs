@@ -204,6 +204,7 @@ requests! { |call, session, engine|
     CancelScheduled => administer(call),
     EnforceRetention => administer(call),
     Compact => Handling::Blocking(Box::new(|broker| broker.compact_while(&|| !broker.is_wanted()).map(|done| encode(&done)))),
+    CompactFully => Handling::Blocking(Box::new(|broker| broker.compact_fully_while(&|| !broker.is_wanted()).map(|done| encode(&done)))),
     Checkpoint => session.for_backup(|broker, _| call.run(broker)),
     CanWriteDirectory => session.for_backup(|broker, _| call.run(broker)),
     ExportBackup => session.for_backup(|broker, exports| exports.add(broker)),

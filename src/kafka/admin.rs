@@ -361,6 +361,13 @@ impl ClusterAdmin {
         // Pass only settings that every Kafka cluster supports. The retention settings must be included: replicated
         // records keep their timestamps, so a shorter default retention on the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
+        let mut config = config.clone();
+        if !config.get_retention_groups().is_empty() {
+            tracing::warn!(
+                "a cluster has no retention.groups, so topic {name} gets unlimited retention there; set its retention.ms on the cluster"
+            );
+            config = config.retention(None).retention_bytes(None);
+        }
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| kept.contains(key) && !value.is_empty());
         let settings: Vec<_> = settings.map(|(key, value)| (*key, value.as_str())).collect();

@@ -20,13 +20,14 @@ use super::flush::checkpoint::Checkpoint;
 use super::log::Log;
 use super::producer::txn_index::write_txn_index_copy;
 use super::recovery::decision::DamageClassifier;
+use super::recovery::deleted_damage::end_of_deleted_damage;
 use super::recovery::quarantine::copy_range;
 use crate::cap::Cap;
 use crate::collections::SharedSort;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
-    ExpectedOffsets, Segment, SegmentFile, open_segment_file, scan_valid_prefix, scannable_len, segment_bases,
-    segment_path,
+    ExpectedOffsets, Segment, SegmentEnd, SegmentFile, open_segment_file, scan_valid_prefix, scannable_len,
+    segment_bases, segment_path,
 };
 use crate::sys::{Disk, FileBytes, IoPacer, OpenMode, SyncPoint, if_exists};
 use crate::types::FilePos;
@@ -105,7 +106,21 @@ impl Log {
             let file = open_segment_file(disk, dir, base).map_err(io_error)?;
             let len = scannable_len(&*file).map_err(io_error)?;
             let offsets = ExpectedOffsets::new(base, classifier.offset_gaps_allowed_below());
-            let scan = scan_valid_prefix(&*file, 0..len, offsets, &mut |_, _| {}).map_err(io_error)?;
+            let scan_from = |start: SegmentEnd| {
+                scan_valid_prefix(&*file, start.file_pos..len, offsets.starting_at(start.offset), &mut |_, _| {})
+            };
+            let mut scan = scan_from(SegmentEnd::start_of(base)).map_err(io_error)?;
+            while scan.damage.is_some()
+                && let Some(next) = end_of_deleted_damage(
+                    &*file,
+                    scan.valid_end..len,
+                    offsets.starting_at(scan.next_offset),
+                    checkpoint,
+                )
+                .map_err(io_error)?
+            {
+                scan = scan_from(next).map_err(io_error)?;
+            }
             let (offset, next) =
                 (scan.next_offset, bases.get(index + 1).copied().unwrap_or(classifier.checkpointed_end_offset()));
             let damage = match scan.damage {

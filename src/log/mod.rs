@@ -108,5 +108,6 @@ pub(crate) use recovery::torn_write::{declared_batch_size, is_blank, is_explaine
 pub(crate) use retention::delete_segments::RetentionStats;
 pub(crate) use retention::eviction::OldestPart;
 pub(crate) use retention::history::DeletedRecords;
+pub(crate) use retention::spool::SpoolMark;
 pub(crate) use retention::usage::{DeferredBytes, DiskUsage};
 pub(crate) use writer::{AppendInfo, FollowingBatches};

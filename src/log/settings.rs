@@ -33,6 +33,7 @@ impl Log {
         let mut writer = self.writer.lock();
         writer.close_write_map();
         self.config.store(Arc::clone(config));
+        self.forget_release_if_forbidden(config);
         if config.get_durability() != Durability::Os {
             self.require_sync_before_close();
         }

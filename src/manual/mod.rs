@@ -15,6 +15,7 @@
 //! - [Consumer groups](self::groups): sharing partitions.
 //! - [Transactions](self::transactions): processing each record exactly once.
 //! - [Reading by offset](self::fetch): reading without a group.
+//! - [Buffers and write-ahead logs](self::buffer): a plain log that you release and sync yourself.
 //! - [Avro schemas](self::avro): changing the type of records.
 //! - [Other processes](self::processes): workers and scripts beside the application.
 //!
@@ -72,6 +73,8 @@ pages! {
     alternatives,
     /// Changing the type of records.
     avro,
+    /// A plain log that you release and sync yourself.
+    buffer,
     /// The same program on Apache Kafka.
     #[cfg(any(not(doctest), feature = "kafka"))]
     cluster,

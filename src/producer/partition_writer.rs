@@ -88,7 +88,9 @@ impl Broker {
     /// for an internal topic, or [`Closed`](crate::ErrorKind::Closed).
     pub fn partition_writer(&self, partition: &TopicPartition) -> Result<PartitionWriter> {
         self.engine().check_open()?;
-        let producer = LocalProducer::new(self.engine(), ProducerConfig::new());
+        // The writer has one batch at a time, so only the topic limits its size.
+        let config = ProducerConfig::new().max_request_size(i32::MAX as usize).buffer_memory(u32::MAX.into());
+        let producer = LocalProducer::new(self.engine(), config);
         let target = WriterTarget::look_up(&producer, partition)?;
         Ok(PartitionWriter {
             producer,
@@ -102,7 +104,7 @@ impl Broker {
 
 impl PartitionWriter {
     /// Appends a record and returns its offset. The record is then as durable as its topic and its [own
-    /// durability](ProducerRecord::durability) require.
+    /// durability](ProducerRecord::durability) require. The topic's `max.message.bytes` limits its size.
     ///
     /// # Errors
     ///
@@ -121,8 +123,8 @@ impl PartitionWriter {
     /// their [own durability](ProducerRecord::durability) require. Either all records are appended, or none.
     ///
     /// This is the fastest way to append: the call locks the log and reads the clock once for all records. Batches of
-    /// 64 KiB or more give the highest rate. A batch can have at most 1 MiB before compression, and at most the topic's
-    /// `max.message.bytes` as it is stored. Without records, the call returns an empty range at the end of the log.
+    /// 64 KiB or more give the highest rate. The topic's `max.message.bytes` limits the batch as it is stored,
+    /// and the batch must fit into one segment. Without records, the call returns an empty range at the end of the log.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -232,7 +234,7 @@ impl PartitionWriter {
         let (size, limit) = (self.builder.len() + size - HEADER_LEN, queues.limits.batch_size_max());
         let reason = format!(
             "only {} of these records fit into one batch, which the topic's max.message.bytes and segment.bytes \
-             limit, and which has at most 1 MiB",
+             limit",
             self.builder.count()
         );
         let error = Error::record_too_large(size, limit).in_partition(&self.name);

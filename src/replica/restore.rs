@@ -296,8 +296,7 @@ impl Replica {
     /// Returns whether the first batch of a restored log is older than its topic's `retention.ms`.
     fn is_expiring(&self, disk: &dyn Disk, dir: &Path, topics: &ImageTopics, topic: &str, log: &LogContents) -> bool {
         let config = topics.get(topic).map(|file| &file.config);
-        let config = config
-            .filter(|it| it.get_cleanup_policy().deletes() && !it.get_retention_share_hold() && !is_internal(topic));
+        let config = config.filter(|it| it.expires_records() && !it.get_retention_share_hold() && !is_internal(topic));
         let Some((retention, (base, segment))) =
             config.and_then(|it| it.get_retention()).zip(log.segments.first_key_value())
         else {

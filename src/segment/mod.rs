@@ -41,6 +41,7 @@ mod names;
 mod offset_index;
 mod reader;
 mod replacement;
+mod resync;
 mod scan;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod segment;
@@ -57,6 +58,7 @@ pub(crate) use names::{
 };
 pub(crate) use reader::{ReaderLivenessToken, SegmentReader, bad_offsets_error, has_expected_base_offset};
 pub(crate) use replacement::ReplacementSegment;
+pub(crate) use resync::{DamagedBatches, batch_after_corrupt_batch, has_contradictory_last_offset};
 pub(crate) use scan::{
     Damage, ExpectedOffsets, MAPPED_APPEND_BYTES_MAX, ScanResult, declared_batch_size, find_valid_batch,
     find_valid_batch_after_damage, has_nonzero_header, has_valid_batch_after_damage, nonzero_data_end, scan,

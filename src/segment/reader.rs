@@ -12,6 +12,7 @@ use super::headers::{HeaderReader, LocatedCorruption, ReadFailure, treat_corrupt
 use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::{IndexEntry, OffsetIndex};
+use super::resync::{DamagedBatches, has_contradictory_last_offset};
 use super::segment::SegmentContext;
 use super::time_check;
 use super::time_index::TimeIndex;
@@ -216,6 +217,73 @@ impl SegmentReader {
         let entry = entry.or_else(|| index.entry_at_or_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
         let start = headers.verify_index_entry(self.base(), entry)?.unwrap_or(self.start_boundary());
+        match self.walk_to_batch(headers, start, offset, end) {
+            Err(ReadFailure::Damage(damage)) => self.find_batch_beside_damage(index, start, offset, end, damage),
+            found => found,
+        }
+    }
+
+    /// Finds the batch with `offset` by validating every batch from `start` on, after their headers have led to `damage`.
+    #[cold]
+    fn find_batch_beside_damage(
+        &self,
+        index: &OffsetIndex,
+        start: SegmentEnd,
+        offset: Offset,
+        end: SegmentEnd,
+        damage: LocatedCorruption,
+    ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
+        let later = SegmentEnd { offset, ..start };
+        let found =
+            self.find_batch_with_valid_crc(index, start, later, end, &|_, batch| offset < batch.next_offset())?;
+        found.filter(|(_, batch)| batch.base_offset() <= offset).map(Some).ok_or(damage.into())
+    }
+
+    /// Returns the first intact batch from `start` on that `is_wanted`. The first index entry after `later` confirms the search.
+    fn find_batch_with_valid_crc(
+        &self,
+        index: &OffsetIndex,
+        start: SegmentEnd,
+        later: SegmentEnd,
+        end: SegmentEnd,
+        is_wanted: &dyn Fn(FilePos, &BatchHeader) -> bool,
+    ) -> io::Result<Option<(FilePos, BatchHeader)>> {
+        let indexed = self.next_valid_entry(index, later, &mut self.headers(end))?;
+        let batches = DamagedBatches {
+            read: &|range| self.bytes(range),
+            len: end.file_pos,
+            known_end: Some(indexed.unwrap_or(end).file_pos),
+            offset_gaps_allowed_below: self.context.offset_gaps_allowed_below,
+        };
+        batches.find_intact(start, is_wanted)
+    }
+
+    /// Returns the base offset of the first batch after the unreadable `offset` that a fetch can return, or else the offset of `end`.
+    #[cold]
+    pub(crate) fn next_readable_offset(&self, offset: Offset, end: SegmentEnd) -> io::Result<Offset> {
+        let (index, mut headers) = (&self.indexes()?.offsets, self.headers(end));
+        let below = index.lookup(self.to_relative_offset(offset)).0;
+        let mut start = Some(headers.verify_index_entry(self.base(), below)?.unwrap_or(self.start_boundary()));
+        while let Some(from) = start {
+            let later = SegmentEnd { offset: offset.saturating_add(1), ..from };
+            let is_later = |_, batch: &BatchHeader| offset < batch.base_offset();
+            if let Some((_, batch)) = self.find_batch_with_valid_crc(index, from, later, end, &is_later)? {
+                return Ok(batch.base_offset());
+            }
+            start = self.next_valid_entry(index, later, &mut headers)?;
+        }
+        Ok(end.offset)
+    }
+
+    /// Follows the headers from `start` to the first batch that contains `offset` or a larger one.
+    #[inline]
+    fn walk_to_batch(
+        &self,
+        mut headers: HeaderReader<'_>,
+        start: SegmentEnd,
+        offset: Offset,
+        end: SegmentEnd,
+    ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let (start, mut previous_pos) = headers.skip_to(start, offset);
         let (mut file_pos, mut expected) = (start.file_pos, start.offset);
         let mut first_mismatch = None;
@@ -228,6 +296,9 @@ impl SegmentReader {
                     return Err(LocatedCorruption { file_pos, malformed: bad_offsets_error(batch) }.into());
                 }
                 let found = *batch;
+                if has_contradictory_last_offset(&found, self.context.offset_gaps_allowed_below) {
+                    self.verify_batch_before_offset_gap(Some(file_pos), &mut headers)?;
+                }
                 if offset < found.base_offset() {
                     self.verify_batch_before_offset_gap(previous_pos, &mut headers)?;
                 }
@@ -576,23 +647,29 @@ impl SegmentReader {
         let (mut next, mut headers) = (self.start_boundary(), self.headers(self.end));
         let stored_index = LazyCell::new(|| self.read_offset_index().unwrap_or_default());
         loop {
-            let mut last_start = next.file_pos;
+            let (mut last_start, gaps_below) = (next, self.context.offset_gaps_allowed_below);
             while let Some(batch) = treat_corruption_as_none(headers.header_at(next.file_pos))? {
-                if !has_expected_base_offset(batch, next.offset, self.context.offset_gaps_allowed_below) {
+                if !has_expected_base_offset(batch, next.offset, gaps_below)
+                    || has_contradictory_last_offset(batch, gaps_below)
+                {
                     break; // an entry for this batch would confirm a wrong offset
                 }
                 indexer.index_batch(self.base(), next.file_pos, batch, &indexes);
-                last_start = next.file_pos;
-                next = SegmentEnd::after(last_start, batch);
+                last_start = next;
+                next = SegmentEnd::after(next.file_pos, batch);
             }
             if self.end.file_pos <= next.file_pos {
                 break;
             }
             // The size of the last indexed batch may be what is corrupt, so search from its start.
-            match self.next_valid_entry(&stored_index, SegmentEnd { file_pos: last_start, ..next }, &mut headers)? {
-                Some(start) => next = start,
-                None => break,
-            }
+            let after = SegmentEnd { file_pos: last_start.file_pos, ..next };
+            let is_later = |file_pos, _: &BatchHeader| after.file_pos < file_pos;
+            let resumed = match self.find_batch_with_valid_crc(&stored_index, last_start, after, self.end, &is_later)? {
+                Some((file_pos, batch)) => Some(SegmentEnd { offset: batch.base_offset(), file_pos }),
+                None => self.next_valid_entry(&stored_index, after, &mut headers)?,
+            };
+            let Some(resumed) = resumed else { break };
+            next = resumed;
             indexer.force_next_entry();
         }
         indexer.add_time_entry(&indexes);

@@ -50,9 +50,10 @@ impl<'a> Background<'a> {
         self.0.engine().run_due_background_tasks();
     }
 
-    /// Runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
+    /// Deletes the released records, and runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
     pub fn tick(self) {
         let topics = &self.0.engine().topics;
+        topics.delete_released_records();
         topics.run_maintenance();
         topics.flusher().journal.tick();
         topics.flusher().maintain_journal();

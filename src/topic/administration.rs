@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::directory::report::RecoveryReport;
 use super::directory::topic_file::{TopicFile, TopicState};
 use super::topic::Topic;
-use super::topic_name::check_portable_name;
+use super::topic_name::{check_portable_name, is_engine_group};
 use super::topics::{MAX_PARTITIONS, PendingDeletion, TopicAdminState, Topics};
 use crate::collections::SortedSet;
 use crate::config::TopicConfig;
@@ -34,6 +34,11 @@ use crate::sync::Arc;
 type SettingsChange<'a> = &'a dyn Fn(&TopicConfig) -> Result<Option<TopicConfig>>;
 
 fn check_settings(config: &TopicConfig) -> Result<()> {
+    if let Some(group) = config.get_retention_groups().iter().find(|group| is_engine_group(group)) {
+        let (key, expected) =
+            ("retention.groups".to_owned(), "groups of the application; the topic also waits for its mirrors");
+        return Err(Error::new(ErrorKind::InvalidConfig { key, value: group.clone(), expected }));
+    }
     config.check().and_then(|()| config.check_codec())
 }
 

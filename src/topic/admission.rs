@@ -29,6 +29,7 @@
 
 mod handler_scope;
 mod refusals;
+mod room;
 
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -38,6 +39,7 @@ use self::handler_scope::{names_lack_of_space, names_refusal_in_scope};
 pub(crate) use self::refusals::Refusal;
 use self::refusals::RefusalHistory;
 pub use self::refusals::RefusedWrites;
+use self::room::RoomWaiters;
 use super::background::eviction::COMPACTION_WAIT;
 use super::background::reclaimer::OutcomeScope;
 use super::partition::Partition;
@@ -47,7 +49,7 @@ use crate::cap::Cap;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::error::{Error, ErrorKind};
 use crate::log::{DiskUsage, SpaceReclaimUrgency};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, OnceLock};
 use crate::types::TopicPartition;
 
 const TOMBSTONE_RESERVE_BYTES_MIN: u64 = 4096;
@@ -229,6 +231,7 @@ pub(super) struct Admission {
     policy: StoreFullPolicy,
     reserves: Mutex<Reserves>,
     refusals: Mutex<RefusalHistory>,
+    room_waiters: OnceLock<Arc<RoomWaiters>>,
 }
 
 #[derive(Debug, Default)]
@@ -247,7 +250,12 @@ struct Reserves {
 
 impl Admission {
     pub(super) fn new(config: &BrokerConfig) -> Self {
-        Admission { policy: config.get_store_full_policy(), reserves: Mutex::default(), refusals: Mutex::default() }
+        Admission {
+            policy: config.get_store_full_policy(),
+            reserves: Mutex::default(),
+            refusals: Mutex::default(),
+            room_waiters: OnceLock::new(),
+        }
     }
 }
 
@@ -325,6 +333,16 @@ impl Topics {
     pub(crate) fn admit_accepted_work(&self, request: SpaceRequest<'_>) {
         let admitted = self.admit(request, Patience::Free);
         debug_assert!(admitted.is_ok(), "{:?} is refused", request.kind);
+    }
+
+    /// Returns the size of the largest new write that would be admitted now, if need be after an eviction.
+    fn room_bytes(&self) -> u64 {
+        let is_disk_full = self.disk_space_reserve().is_disk_full();
+        let on_disk = is_disk_full.then(|| self.layout.disk.free_bytes(&self.layout.dir)).flatten().unwrap_or(u64::MAX);
+        let Some(limit) = self.disk_usage().limit_bytes() else { return on_disk };
+        let kept =
+            if self.drops_oldest() { self.eviction_split().kept_bytes } else { self.disk_usage().counted_bytes() };
+        on_disk.min(limit.saturating_sub(kept))
     }
 
     /// Returns how many bytes moves may add before they must be admitted again.

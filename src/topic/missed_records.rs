@@ -24,14 +24,15 @@ const COUNTS_MAX: usize = 1000;
 const NAMED_PARTITIONS_MAX: usize = 8;
 
 /// The records of one topic that one reader has [missed](crate::manual::retention#when-records-are-missed) for one reason, since
-/// the broker was opened. `Display` prints a sentence with the cause and the remedy.
+/// the broker was opened. They include the records that a group's committed offset still lacked at the open. `Display` prints a sentence with the cause and the remedy.
 ///
 /// | reader | has not finished with |
 /// |---|---|
 /// | a consumer group | the records that it has neither fetched nor committed, in partitions where it has an offset or a consumer |
 /// | a consumer without a group | the records from its position on; it reports them when it polls |
 /// | a share group or queue | the records that it has neither accepted nor rejected |
-/// | a spool, which calls [`delete_records`](crate::Partition::delete_records) | all records that it has not deleted |
+/// | a spool, which calls [`release`](crate::Partition::release) | all records that it has not released |
+/// | a spool that calls [`delete_records`](crate::Partition::delete_records), if no group reads the partition | all records that it has not deleted |
 /// | a mirror | the records that the cluster does not have |
 /// | a dead-letter topic | the letters that were neither redriven nor discarded; without `retention.share.hold`, a group's progress can replace that |
 ///
@@ -49,7 +50,8 @@ pub struct MissedRecords {
     pub group: Option<String>,
     /// Why the reader has missed them.
     pub cause: MissCause,
-    /// The number of records. With transactions or compaction it is an upper bound, because it counts offsets.
+    /// The number of records, without transaction markers, aborted records and the gaps of compaction. In
+    /// [a few cases](crate::manual::engine#deleted-and-skipped-records) it is an upper bound.
     pub count: u64,
     /// When the broker last found such records, in milliseconds since the Unix epoch.
     pub last_at: Timestamp,
@@ -112,6 +114,8 @@ pub(crate) struct Miss<'a> {
     pub(crate) offsets: Range<Offset>,
     pub(crate) count: u64,
     pub(crate) error: Option<&'a Error>,
+    /// Further advice for the warning.
+    pub(crate) note: Option<&'static str>,
 }
 
 impl<'a> Miss<'a> {
@@ -123,7 +127,7 @@ impl<'a> Miss<'a> {
         cause: MissCause,
     ) -> Self {
         let count = u64::try_from(offsets.end.saturating_sub(offsets.start)).unwrap_or(0);
-        Miss { topic: partition.topic(), group, cause, partition, offsets, count, error: None }
+        Miss { topic: partition.topic(), group, cause, partition, offsets, count, error: None, note: None }
     }
 }
 
@@ -154,12 +158,13 @@ struct Unlogged {
     /// The lowest and the highest offsets in each partition.
     offsets: SortedMap<TopicPartition, Range<Offset>>,
     error: Option<Error>,
+    note: Option<&'static str>,
 }
 
 impl Entry {
     /// Returns the warning for the misses that were not logged yet, if there are any.
     fn take_warning(&mut self, now: Instant) -> Option<String> {
-        let Unlogged { count, offsets, error } = std::mem::take(&mut self.unlogged);
+        let Unlogged { count, offsets, error, note } = std::mem::take(&mut self.unlogged);
         if count == 0 {
             return None;
         }
@@ -170,7 +175,8 @@ impl Entry {
         if named.len() < offsets.len() {
             let _ = write!(place, ", and {} more partitions", offsets.len() - named.len()); // a String accepts every write
         }
-        let sentence = self.missed.sentence(count, &place);
+        let mut sentence = self.missed.sentence(count, &place);
+        sentence.extend(note.map(|note| format!("; {note}")));
         Some(match error {
             Some(error) => format!("{sentence}; the error was: {error}"),
             None => sentence,
@@ -200,7 +206,7 @@ impl MissReporter {
 
     /// Counts a miss. The caller must then call [`log_due_warnings`](Self::log_due_warnings), which joins the misses in several partitions.
     pub(crate) fn count(&self, miss: Miss<'_>) {
-        let Miss { topic, group, cause, partition, offsets, count, error } = miss;
+        let Miss { topic, group, cause, partition, offsets, count, error, note } = miss;
         if count == 0 {
             return;
         }
@@ -227,6 +233,7 @@ impl MissReporter {
         let unlogged = &mut entry.unlogged;
         unlogged.count = unlogged.count.saturating_add(count);
         unlogged.error = error.cloned();
+        unlogged.note = note;
         let range = unlogged.offsets.entry(partition.clone()).or_insert_with(|| offsets.clone());
         *range = range.start.min(offsets.start)..range.end.max(offsets.end);
         let displaced = if state.entries.len() < COUNTS_MAX { None } else { state.remove_oldest() };

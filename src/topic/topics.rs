@@ -8,18 +8,19 @@ use super::background::clock_jump::ClockJumpDetector;
 use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
 use super::directory::layout::DirectoryLayout;
-use super::directory::load::TopicLoader;
+use super::directory::load::{RepairLog, TopicLoader};
 use super::directory::report::RecoveryReport;
 use super::directory::restores::RestoreHistory;
 use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
+use crate::cap::Cap;
 use crate::collections::{HashMap, HashSet, SharedSort, SortedSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss};
-use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
+use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, RwLock};
 use crate::sys::{IoPacer, SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Waiters, WakeDeferringMutex};
@@ -27,12 +28,17 @@ use crate::wait::{Deadlines, Waiters, WakeDeferringMutex};
 /// The maximum number of partitions in one topic.
 pub const MAX_PARTITIONS: i32 = 10_000;
 
+/// The number of logs with little new data that one round of maintenance checkpoints. Each costs three syncs.
+const QUIET_CHECKPOINTS_MAX: Cap<usize> = Cap::new(256, 2);
+
 /// The registry of all topics in a data directory.
 #[derive(Debug)]
 pub(crate) struct Topics {
     pub(super) layout: DirectoryLayout,
     pub(super) compaction: CompactionManager,
     pub(super) admission: Admission,
+    /// The index of the partition at which the next round of those checkpoints begins. A stale value only changes their order.
+    next_quiet_checkpoint: AtomicUsize,
     pub(crate) restores: RestoreHistory,
     has_crashed: bool,
     clock_jump_detector: ClockJumpDetector,
@@ -123,9 +129,10 @@ impl Topics {
         config: &BrokerConfig,
         previous_exit: LastShutdown,
         replay: JournalReplay,
+        repair: RepairLog,
     ) -> Result<(Self, RecoveryReport)> {
         let TopicLoader { topics, unreadable: unreadable_topics, admin, mut report, .. } =
-            TopicLoader::run(&layout, previous_exit, replay)?;
+            TopicLoader::run(&layout, previous_exit, replay, repair)?;
         let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
         // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
         // clean shutdown.
@@ -140,6 +147,7 @@ impl Topics {
             layout,
             compaction: CompactionManager::new(config),
             admission: Admission::new(config),
+            next_quiet_checkpoint: AtomicUsize::new(0),
             by_name: RwLock::new(topics),
             unreadable_topics,
             admin: WakeDeferringMutex::new(admin),
@@ -326,8 +334,19 @@ impl Topics {
     /// Runs the periodic maintenance of every partition. Failures are retried by the next call.
     pub(crate) fn run_maintenance(&self) {
         let _ = self.layout.disk_space_reserve.reacquire(); // refill the reserve, in case disk space has been freed
-        for partition in &self.all_partitions() {
+        let partitions = self.all_partitions();
+        for partition in &partitions {
             let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
+        }
+        let first = self.next_quiet_checkpoint.load(Ordering::Relaxed);
+        let in_turn = partitions.iter().enumerate().cycle().skip(first).take(partitions.len());
+        let due =
+            in_turn.filter(|(_, partition)| partition.log().is_ok_and(Log::has_synced_records_after_recovery_point));
+        for (index, partition) in due.take(QUIET_CHECKPOINTS_MAX.get()) {
+            if self.catch_partition_panic(partition, || partition.log()?.checkpoint_now()).is_err() {
+                partition.wake_all(); // the log may have failed permanently
+            }
+            self.next_quiet_checkpoint.store(index + 1, Ordering::Relaxed);
         }
     }
 

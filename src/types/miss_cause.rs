@@ -10,7 +10,7 @@ pub enum MissCause {
     RetentionBytes,
     /// `store.full.policy=drop-oldest` has deleted them.
     DropOldest,
-    /// A call of [`delete_records`](crate::Partition::delete_records) has deleted them.
+    /// A call of [`delete_records`](crate::Partition::delete_records) or [`release`](crate::Partition::release) has deleted them.
     DeleteRecords,
     /// They were tombstones, which compaction has removed after `delete.retention.ms`.
     TombstoneExpiry,
@@ -36,10 +36,12 @@ pub enum MissCause {
     OutcomeWithoutSpace,
     /// They were the windows of unique keys, and a full store has ended them early. The offsets are in `__thalweg_jobs`.
     UniqueKeyWithoutSpace,
+    /// All groups in the topic's `retention.groups` had committed past them, and the reader is not one of those.
+    RetentionGroups,
 }
 
 impl MissCause {
-    pub(crate) const ALL: [MissCause; 16] = [
+    pub(crate) const ALL: [MissCause; 17] = [
         MissCause::RetentionMs,
         MissCause::RetentionBytes,
         MissCause::DropOldest,
@@ -56,6 +58,7 @@ impl MissCause {
         MissCause::ResultWithoutSpace,
         MissCause::OutcomeWithoutSpace,
         MissCause::UniqueKeyWithoutSpace,
+        MissCause::RetentionGroups,
     ];
 
     /// Returns the stable name that metrics and JSON use. It is the name of the responsible setting, if there is one.
@@ -63,6 +66,7 @@ impl MissCause {
         match self {
             MissCause::RetentionMs => "retention.ms",
             MissCause::RetentionBytes => "retention.bytes",
+            MissCause::RetentionGroups => "retention.groups",
             MissCause::DropOldest => "store.full.policy",
             MissCause::DeleteRecords => "delete_records",
             MissCause::TombstoneExpiry => "delete.retention.ms",
@@ -101,7 +105,12 @@ impl MissCause {
                 "the store was full, and store.full.policy is drop-oldest; raise store.max.bytes, or choose the policy \
                  refuse or block"
             }
-            MissCause::DeleteRecords => "delete_records was called; pass it an offset that every reader has reached",
+            MissCause::DeleteRecords => {
+                "delete_records or release was called; pass it an offset that every reader has reached"
+            }
+            MissCause::RetentionGroups => {
+                "the groups in the topic's retention.groups had committed past them; name every reader in that setting"
+            }
             MissCause::TombstoneExpiry => {
                 "they were tombstones older than the topic's delete.retention.ms, so the reader may keep deleted keys; \
                  read the topic again from its start, and raise that setting"

@@ -216,6 +216,11 @@ impl Waiters {
         fence(Ordering::SeqCst);
     }
 
+    /// Returns the lowest target in the list, unless it is empty.
+    pub(crate) fn lowest_target(&self) -> Option<i64> {
+        Some(self.lowest_target.load(Ordering::Relaxed)).filter(|target| *target != EMPTY_LIST_TARGET)
+    }
+
     /// Removes all registrations of `waiter` from this list.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
         if waiter.registrations.load(Ordering::Relaxed) == 0 {

@@ -17,6 +17,7 @@ mod support;
 
 mod acknowledgements;
 mod admin;
+mod buffer;
 mod check;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod connection;

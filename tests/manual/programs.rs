@@ -9,10 +9,11 @@ include!(concat!(env!("OUT_DIR"), "/programs.rs"));
 const PROGRAM: &str = "THALWEG_MANUAL_PROGRAM";
 
 /// What each run of a program must print.
-const EXPECTED: [(&str, &str); 8] = [
+const EXPECTED: [(&str, &str); 9] = [
+    ("buffer_0", "uploaded 1"),
+    ("buffer_1", "committed up to offset"),
     ("fetch_0", "Some([50, 49, 46, 53])"),
     ("groups_0", "assigned ["),
-    ("retention_0", "uploaded 1"),
     ("readme_0", "mail to ann@example.org"),
     ("readme_1", "two pears"),
     ("lib_0", "to: ann"),

@@ -26,8 +26,8 @@ const LEVELS: &[&[&str]] = &[
     &["group"],
     &["schedule", "share", "transaction"],
     &["jobs"],
-    &["ipc"],
-    &["broker", "check"],
+    &["ipc", "check"],
+    &["broker"],
     &["producer", "consumer", "replica"],
     &["queue"],
     &["ipc_broker", "kafka", "server", "typed"],
@@ -145,7 +145,7 @@ const ADMISSION: &[(&str, &[&str])] = &[
     ("StoreFull { used, limit })", &["topic/admission.rs"]),
     ("evict_oldest(", &["topic/admission.rs", "topic/background/eviction.rs"]),
     ("wait_for_space(", &["topic/admission.rs", "log/retention/usage.rs"]),
-    ("drops_oldest()", &["topic/background/reclaimer.rs", "server/store_limit.rs"]),
+    ("drops_oldest()", &["topic/admission.rs", "topic/background/reclaimer.rs", "server/store_limit.rs"]),
 ];
 
 #[test]

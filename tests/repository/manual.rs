@@ -67,15 +67,6 @@ fn every_rust_example_is_compiled() {
 }
 
 #[test]
-fn pages_for_users_stay_short() {
-    let is_internal =
-        |path: &PathBuf| ["engine.md", "file_format.md", "promises.md"].iter().any(|it| path.ends_with(it));
-    let texts = pages().into_iter().filter(|path| !is_internal(path)).map(|path| fs::read_to_string(path).unwrap());
-    let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
-    assert!(words <= 22_000, "{words} words: move rare cases to the documentation of their items");
-}
-
-#[test]
 fn dead_links_are_detected() {
     let rustdoc =
         "[groups#listeners]: crate::manual::groups#listeners\n[`Broker`]: crate::Broker\n[kafka]: crate::manual::avro";

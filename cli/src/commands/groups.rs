@@ -12,11 +12,13 @@ use super::topics::select_partitions;
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
 use crate::hint::hint;
+use crate::misses::describe_gap;
 use crate::output::{Output, notice};
 use crate::position::Position;
 use crate::queue_part::{QueuePart, Role, is_share_group, stored_queue_filter};
 use crate::table::Table;
 use crate::units::{self, pluralize};
+use thalweg::admin::GroupOffset;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -351,13 +353,18 @@ impl ResetOffsets {
     }
 }
 
-/// Returns the committed offsets of a group, which has none if it does not exist.
-pub(crate) fn committed_offsets(broker: &ReadOnlyBroker, group: &str) -> Result<HashMap<TopicPartition, Offset>> {
+/// Returns the offsets of a group, which has none if it does not exist.
+pub(crate) fn stored_offsets(broker: &ReadOnlyBroker, group: &str) -> Result<HashMap<TopicPartition, GroupOffset>> {
     let offsets = match broker.group(group) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.offsets,
     };
-    Ok(offsets.into_iter().filter_map(|offset| Some((offset.partition, offset.committed?.offset()))).collect())
+    Ok(offsets.into_iter().map(|offset| (offset.partition.clone(), offset)).collect())
+}
+
+fn committed_offsets(broker: &ReadOnlyBroker, group: &str) -> Result<HashMap<TopicPartition, Offset>> {
+    let offsets = stored_offsets(broker, group)?.into_iter();
+    Ok(offsets.filter_map(|(partition, offset)| Some((partition, offset.committed?.offset()))).collect())
 }
 
 fn describe_members(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Result<()> {
@@ -396,7 +403,7 @@ fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Resu
         let committed = offset.committed.as_ref().map(|committed| committed.offset());
         let (topic, number) = (offset.partition.topic(), offset.partition.partition());
         out.json(&json!({"group": name, "topic": topic, "partition": number, "committed": committed,
-            "end": offset.end, "lag": offset.unread()}))?;
+            "end": offset.end, "lag": offset.unread(), "deleted_unread": offset.deleted_unread}))?;
         let shown = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
         table.add_row([
             topic.to_owned(),
@@ -407,6 +414,9 @@ fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Resu
         ]);
     }
     out.table(&table)?;
+    for gap in group.offsets.iter().filter_map(|offset| describe_gap(name, offset)) {
+        notice(format!("warning: {gap}"));
+    }
     // A partition has no end offset if its topic was deleted, which is not an error, or if it cannot be read.
     for offset in group.offsets.iter().filter(|offset| offset.end.is_none()) {
         match broker.partition(&offset.partition) {

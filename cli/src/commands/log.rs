@@ -105,7 +105,7 @@ impl Log {
 /// Continues in the directory's next owner if one closes meanwhile.
 fn compact(broker: &Connection) -> Result<Compacted> {
     loop {
-        match broker.compact_now() {
+        match broker.compact_fully() {
             Err(error) if *error.kind() == ErrorKind::Closed && broker.broker().is_none() => {
                 sleep(Duration::from_millis(50))
             }

@@ -16,6 +16,7 @@ use crate::output::{Output, confirm, notice};
 use crate::position::Position;
 use crate::properties;
 use crate::queue_part::{QueuePart, Role, holds_jobs, stored_queue_filter};
+use crate::readers::Readers;
 use crate::table::Table;
 use crate::units::{bytes_text, pluralize};
 
@@ -199,7 +200,9 @@ impl Topics {
                     check_records_may_be_deleted(&reader, &topic)?;
                     let partitions = select_partitions(&topic, *partition)?;
                     let partitions = partitions.iter().map(|partition| reader.partition(partition));
-                    delete_records(&partitions.collect::<thalweg::Result<Vec<_>>>()?, *before, writer, &mut out)
+                    let partitions = partitions.collect::<thalweg::Result<Vec<_>>>()?;
+                    let readers = Readers::of(&reader, &topic);
+                    delete_records(&partitions, *before, &readers, writer, &mut out)
                 };
                 if *execute {
                     common.change(|writer| delete(Some(writer)))?;
@@ -292,6 +295,7 @@ fn confirm_deletion(common: &GlobalOptions, name: &str, is_confirmed: bool) -> R
 fn delete_records(
     partitions: &[Arc<Partition>],
     before: Position,
+    readers: &Readers,
     writer: Option<&Connection>,
     out: &mut Output,
 ) -> Result<()> {
@@ -322,7 +326,16 @@ fn delete_records(
     let mut table = Table::new(&["PARTITION", "OLD FIRST", "NEW FIRST"]).with_numbers(0..3);
     let printed = rows.into_iter().try_for_each(|(name, old, new)| {
         table.add_row([name.partition().to_string(), old.to_string(), new.to_string()]);
-        out.json(&json!({"topic": name.topic(), "partition": name.partition(), "old_first": old, "new_first": new}))
+        let behind = readers.behind(name, old..new);
+        for (group, first) in &behind {
+            let (verb, last) = (if writer.is_some() { "has missed" } else { "would miss" }, new - 1);
+            notice(format!(
+                "warning: group {group:?} {verb} offsets {first} to {last} of {name}, which it has not committed"
+            ));
+        }
+        let groups = Vec::from_iter(behind.iter().map(|(group, _)| group));
+        out.json(&json!({"topic": name.topic(), "partition": name.partition(), "old_first": old, "new_first": new,
+            "affected_groups": groups}))
     });
     let printed = printed.and_then(|()| if table.is_empty() { Ok(()) } else { out.table(&table) });
     deleted.and(printed.map_err(Into::into))

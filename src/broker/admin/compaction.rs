@@ -57,6 +57,21 @@ impl Broker {
         self.compact_while(&|| true)
     }
 
+    /// Like [`compact_now`](Broker::compact_now), but first rolls the active segments of the application's compacted topics, so that
+    /// their newest records are compacted too. `thalweg log compact` calls this.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`compact_now`](Broker::compact_now).
+    pub fn compact_fully(&self) -> Result<Compacted> {
+        self.compact_fully_while(&|| true)
+    }
+
+    pub(crate) fn compact_fully_while(&self, should_continue: &dyn Fn() -> bool) -> Result<Compacted> {
+        let rolled = self.engine_if_open()?.topics.roll_compacted_logs();
+        self.compact_while(should_continue).and_then(|compacted| rolled.map(|()| compacted))
+    }
+
     /// Like [`compact_now`](Broker::compact_now), but fails with `Closed` soon after `should_continue` has returned false.
     pub(crate) fn compact_while(&self, should_continue: &dyn Fn() -> bool) -> Result<Compacted> {
         let engine = self.engine_if_open()?;

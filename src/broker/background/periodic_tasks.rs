@@ -29,6 +29,8 @@ pub(in crate::broker) struct PeriodicTasks {
     engine: Arc<Engine>,
     topics: Arc<Topics>,
     schedule: Mutex<TaskSchedule>,
+    /// The earliest time of the next deletion of released records.
+    next_release: Mutex<Instant>,
     /// The time of the latest wall-clock jump, as seen by the previous call to `has_clock_jumped`.
     clock_jumped_at: Mutex<Option<Timestamp>>,
     /// The groups of queues that an earlier process may have deleted as topics. A short life never sees their delay pass.
@@ -50,6 +52,7 @@ impl PeriodicTasks {
             engine: Arc::clone(engine),
             topics: Arc::clone(topics),
             schedule: Mutex::new(TaskSchedule::new(config, opened_at, neglect)),
+            next_release: Mutex::new(opened_at),
             clock_jumped_at: Mutex::default(),
             groups_without_topic: engine.share_groups.load_groups_without_topic(),
         }
@@ -105,6 +108,7 @@ impl PeriodicTasks {
             self.panic_counter().catch("share state pruning", || self.engine.share_groups.prune_superseded_state());
             self.topics.unpin_removed_segments();
             self.topics.measure_free_disk_space();
+            self.delete_released_records(now);
         }
         if self.topics.flusher().cleaner_signal.take_space_request() || due.directory_check {
             self.panic_counter().catch("space reclamation", || self.topics.reclaim_in_background());
@@ -118,6 +122,15 @@ impl PeriodicTasks {
             self.expire_offsets();
         }
         due
+    }
+
+    /// With many partitions, a round can take longer than its interval. The next one then leaves as much time to the other tasks.
+    fn delete_released_records(&self, now: Instant) {
+        if *self.next_release.lock() <= now {
+            self.panic_counter().catch("retention enforcement", || self.topics.delete_released_records());
+            let end = self.engine.clock.instant();
+            *self.next_release.lock() = end + end.saturating_duration_since(now);
+        }
     }
 
     fn run_tasks(&self, due: DueTasks, deadline: Option<Instant>) {

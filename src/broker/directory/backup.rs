@@ -76,7 +76,8 @@ fn end_transactions(disk: &Arc<dyn Disk>, clock: &Arc<dyn Clock>, target: &Path)
     let journal = JournalContext::disabled(disk, target, open_files);
     let limits = FetchLimits { may_span_segments: false, ..FetchLimits::new(&config) };
     let layout = DirectoryLayout::new(journal, OPEN_FILES_MAX, Arc::clone(clock), limits);
-    let (topics, recovery) = Topics::open(layout, &config, LastShutdown::Close, JournalReplay::default())?;
+    let (topics, recovery) =
+        Topics::open(layout, &config, LastShutdown::Close, JournalReplay::default(), |_, _, _| Ok(false))?;
     let topics = Arc::new(topics);
     let ended = recovery.failed.into_iter().next().map_or(Ok(()), Err).and_then(|()| {
         TransactionCoordinator::open(&topics, clock, &Arc::default(), &config, true)?.end_all_in_backup()

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use crate::broker::Engine;
 use crate::error::Result;
-use crate::log::Log;
+use crate::log::{Log, SpoolMark};
 use crate::topic::{Partition, is_internal};
 use crate::types::{MissCause, Offset};
 
@@ -27,6 +27,7 @@ impl Engine {
         let checking = self.deletion_check.lock();
         let names = self.topics.disk_usage().take_partitions_with_deletions();
         let readers = std::cell::LazyCell::new(|| self.share_groups.readers());
+        let mut checked = Vec::new();
         for partition in names.iter().filter_map(|name| self.topics.partition(name).ok()) {
             let Ok(log) = partition.log() else { continue };
             let deletions = log.take_unchecked_deletions();
@@ -45,9 +46,13 @@ impl Engine {
             } else {
                 Tracking::Nothing
             };
-            count_misses_without_group(&partition, log, deletions.from_start, tracking);
+            count_misses_without_group(&partition, log, deletions.from_start.clone(), tracking);
+            checked.push((partition, deletions.from_start));
         }
         drop(checking);
+        for (partition, deleted) in &checked {
+            self.coordinator.store_offsets_without_records(partition, deleted); // its sync can wake tasks
+        }
         self.topics.layout().miss_reporter.log_due_warnings();
     }
 }
@@ -63,8 +68,12 @@ enum Tracking {
 
 /// Counts the `deleted` records that the application has not finished with, although no group says so.
 fn count_misses_without_group(partition: &Partition, log: &Log, deleted: Range<Offset>, tracking: Tracking) {
-    let is_spool = || !log.config().get_retention_share_hold() && log.is_spool();
-    for part in log.deleted_within(deleted) {
+    let is_spool = || match log.spool_mark().filter(|_| !log.config().get_retention_share_hold()) {
+        Some(SpoolMark::Release) => true,
+        Some(SpoolMark::DeleteRecords) => tracking != Tracking::Groups,
+        None => false,
+    };
+    for part in log.deleted_within(deleted.start.max(log.released_below().unwrap_or(0))..deleted.end) {
         let is_missed = match part.cause {
             MissCause::DeleteRecords => false,
             // The topic's retention has promised to keep these records.

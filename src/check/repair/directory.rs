@@ -219,8 +219,7 @@ fn repair_directory(directory: &LockedDirectory, options: &RepairOptions) -> Res
         .collect();
     partitions.shared_sort();
     check_options(&partitions, options)?;
-    let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
-    let mut context = RepairContext { directory, options, report };
+    let mut context = RepairContext::new(directory, options);
     let mut deferred = context.sync_interrupted_steps(&partitions)?;
     deferred.extend(context.replay_journals()?);
     let restores = directory.path.join(RESTORES_FILE);
@@ -271,7 +270,19 @@ pub(super) struct RepairContext<'a> {
     report: RepairReport,
 }
 
-impl RepairContext<'_> {
+impl<'a> RepairContext<'a> {
+    pub(super) fn new(directory: &'a LockedDirectory, options: &'a RepairOptions) -> Self {
+        RepairContext {
+            directory,
+            options,
+            report: RepairReport { dry_run: options.dry_run, ..RepairReport::default() },
+        }
+    }
+
+    pub(super) fn into_report(self) -> RepairReport {
+        self.report
+    }
+
     /// Adds a step to the report, and returns whether the caller should perform it, which is false in a dry run.
     /// Removes the clean-shutdown marker before the first real step.
     pub(super) fn begin_step(

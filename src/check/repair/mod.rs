@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`directory`] | the options, the report, and the loop over topics and partitions |
+//! | [`on_open`] | the repair of one log for `on.corruption=skip` |
 //! | [`topic_file`] | rebuilding a corrupt topic file |
 //! | [`partition`], [`log_dir`] | planning the repair of one log; truncating or resetting it |
 //! | [`batches`], [`segment`] | rewriting segments without their corrupt batches |
@@ -24,6 +25,7 @@ pub(super) mod directory;
 mod embedded;
 mod log_dir;
 mod lost_markers;
+pub(super) mod on_open;
 mod partition;
 mod salvage;
 mod segment;

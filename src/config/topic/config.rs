@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cleanup_policy::CleanupPolicy;
 use super::settings::{TOPIC_KEYS, TopicConfig};
 use crate::config::keys::{self, invalid_config_error};
 #[cfg(doc)]
@@ -13,6 +14,16 @@ impl TopicConfig {
     /// Returns whether the topic keeps its records until share groups have finished them, and then deletes them.
     pub(crate) fn is_job_queue(&self) -> bool {
         self.get_retention_share_hold() && self.get_cleanup_policy().deletes()
+    }
+
+    /// Returns whether `retention.ms` and `retention.bytes` can delete records.
+    pub(crate) fn expires_records(&self) -> bool {
+        self.get_cleanup_policy().deletes() && self.get_retention_groups().is_empty()
+    }
+
+    /// Returns whether `retention.groups` has this name.
+    pub(crate) fn waits_for_group(&self, group: &str) -> bool {
+        self.get_retention_groups().binary_search_by(|name| name.as_str().cmp(group)).is_ok()
     }
 
     /// Returns whether headers with the prefix `__job.` are removed from the records that applications write. The jobs
@@ -53,8 +64,8 @@ impl TopicConfig {
     }
 
     /// Returns every key with its value, in a fixed order and in the format that
-    /// [`from_properties`](TopicConfig::from_properties) parses. `internal.segment.bytes` is included only if it was
-    /// set.
+    /// [`from_properties`](TopicConfig::from_properties) parses. `internal.segment.bytes` and `retention.groups` are
+    /// included only if they have a value.
     ///
     /// ```
     /// let properties = thalweg::TopicConfig::new().to_properties();
@@ -82,7 +93,24 @@ impl TopicConfig {
     pub(crate) fn check(&self) -> Result<()> {
         keys::check_value_ranges(TOPIC_KEYS, self)?;
         self.check_compaction_lags()?;
+        self.check_retention_groups()?;
         self.check_interval_durability_has_flush_limit()
+    }
+
+    fn check_retention_groups(&self) -> Result<()> {
+        let groups = self.get_retention_groups();
+        let expected = if self.cleanup_policy != CleanupPolicy::Delete {
+            "no group, because the setting needs cleanup.policy=delete"
+        } else if self.retention_share_hold {
+            "no group, because retention.share.hold makes the topic a queue, which keeps its jobs until they are finished"
+        } else {
+            return Ok(());
+        };
+        if groups.is_empty() {
+            Ok(())
+        } else {
+            Err(invalid_config_error("retention.groups", &groups.join(","), expected))
+        }
     }
 
     /// Fails if `min.compaction.lag.ms` exceeds `max.compaction.lag.ms`. Follows Kafka's `LogConfig.validateValues`.
@@ -135,6 +163,11 @@ impl TopicConfig {
     /// Returns `retention.bytes`, or `None` for no limit.
     pub fn get_retention_bytes(&self) -> Option<u64> {
         self.retention_bytes.0
+    }
+
+    /// Returns [`retention.groups`](TopicConfig::retention_groups), sorted by name.
+    pub fn get_retention_groups(&self) -> &[String] {
+        self.retention_groups.as_slice()
     }
 
     /// Returns `min.cleanable.dirty.ratio`, from 0 to 1.

@@ -12,7 +12,7 @@ use crate::config::keys::{self, SettingKey, invalid_config_error};
 use crate::error::Result;
 
 /// The longest value that every version of `DescribeConfigs` can return.
-const MAX_VALUE_BYTES: usize = i16::MAX as usize;
+pub(super) const MAX_VALUE_BYTES: usize = i16::MAX as usize;
 
 /// The key under which [`TopicConfig::to_stored_properties`] lists the explicit settings. Parsers of properties take it for a
 /// comment.
@@ -130,7 +130,8 @@ impl TopicConfig {
         if let Some(key) = TOPIC_KEYS.iter().find(|key| key.name == name) {
             match (key.get)(defaults) {
                 Some(value) => _ = (key.set)(&mut self, &value),
-                None => self.internal_segment_bytes = None, // the only key that can be unset
+                None if name == "internal.segment.bytes" => self.internal_segment_bytes = None,
+                None => _ = (key.set)(&mut self, ""), // an empty list
             }
         }
         self

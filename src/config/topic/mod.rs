@@ -5,6 +5,7 @@ pub(super) mod cleanup_policy;
 pub(super) mod compression;
 pub(super) mod config;
 mod explicit;
+mod group_names;
 pub(super) mod settings;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use super::cleanup_policy::CleanupPolicy;
 use super::compression::TopicCompression;
 use super::config::{MAX_MESSAGE_BYTES_DEFAULT, NO_LIMIT, in_whole_millis};
 use super::explicit::ExplicitSettings;
+use super::group_names::GroupNames;
 use crate::config::keys::{
     BOOLEAN, I32_MAX, INT_BYTES, LONG_MILLIS, Limit, POSITIVE_LONG_MILLIS, Ratio, SettingKey, SettingValue, accepts,
     satisfies, settings,
@@ -308,6 +309,25 @@ settings! {
         retention_bytes: Limit<u64> = Limit(None);
         fn retention_bytes(bytes: Option<u64>) = Limit(bytes);
 
+        /// `retention.groups` (not a Kafka key): the consumer groups that the topic waits for. A record is deleted about a second after
+        /// all of them have committed past it. Empty by default; as text, the names are separated by commas.
+        ///
+        /// While the list has a name, `retention.ms` and `retention.bytes` have no effect. `store.max.bytes` and its policy still apply.
+        /// A named group that has no commit in a partition holds all its records, and starts at the log start. Its offsets do not expire.
+        /// Remove the name to let its records go.
+        ///
+        /// The setting needs `cleanup.policy=delete`, and is refused for a queue. Releases up to 0.1.7 cannot open a topic that has it.
+        ///
+        /// ```
+        /// # use thalweg::TopicConfig;
+        /// let config = TopicConfig::new().retention_groups(&["uplink", "archive"]);
+        /// assert_eq!(config.get_retention_groups(), ["archive", "uplink"]);
+        /// ```
+        "retention.groups" in "at most 32767 bytes of group names, without commas, control characters or outer spaces"
+            if GroupNames::is_valid;
+        retention_groups: GroupNames = GroupNames::default();
+        fn retention_groups(groups: &[&str]) = GroupNames::new(groups.iter().copied());
+
         /// `delete.retention.ms`: with `cleanup.policy=compact`, how long a tombstone is kept after its first compaction.
         /// Default 86400000 (1 day), range 0 to no limit.
         ///
@@ -415,18 +435,21 @@ settings! {
         flush_messages(count): u64 = i64::MAX as u64, get_flush_messages;
 
         /// `on.corruption` (not a Kafka key): what happens if opening a log finds corruption in data that had been synced. The
-        /// values are `fail`, `truncate` and `quarantine`. Default `fail`.
+        /// values are `fail`, `truncate`, `quarantine` and `skip`. Default `fail`.
         ///
         /// With `fail`, the partition is read-only until you repair it or change this setting, and reading the corrupt range
         /// fails. With `truncate` and `quarantine`, the partition is usable immediately, but loses everything after the
         /// corruption. Consumers may then find different records at offsets that they have already read.
+        ///
+        /// `skip` suits an unattended device. It drops only the corrupt batches, and records them as a possible loss. An open reads only
+        /// the newest part of a log, so a reader must still [pass older damage](crate::Error::next_readable_offset).
         ///
         /// ```
         /// # use thalweg::{OnCorruption, TopicConfig};
         /// let config = TopicConfig::new().on_corruption(OnCorruption::Quarantine);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "on.corruption" in "fail, truncate or quarantine";
+        "on.corruption" in "fail, truncate, quarantine or skip";
         on_corruption(choice): OnCorruption = OnCorruption::Fail, get_on_corruption;
 
         /// `retention.share.hold` (not a Kafka key): whether retention and compaction keep records that a [share

@@ -56,10 +56,12 @@ fn empty_properties_give_valid_defaults() {
 
 #[test]
 fn every_key_round_trips_through_properties() {
-    assert!(NON_DEFAULT_VALUES.iter().map(|(key, _)| *key).eq(TOPIC_KEYS.iter().map(|key| key.name)));
+    let exclusive = ("retention.groups", "a,b"); // it excludes compaction
+    let keys = TOPIC_KEYS.iter().map(|key| key.name).filter(|key| *key != exclusive.0);
+    assert!(NON_DEFAULT_VALUES.iter().map(|(key, _)| *key).eq(keys));
     let config = TopicConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap();
     assert_eq!(config.to_properties(), owned(NON_DEFAULT_VALUES));
-    for &(key, value) in NON_DEFAULT_VALUES {
+    for &(key, value) in NON_DEFAULT_VALUES.iter().chain([&exclusive]) {
         let config = TopicConfig::from_properties([(key, value)]).unwrap();
         assert_ne!(config, TopicConfig::new(), "the test value of {key} equals its default");
         assert!(config.to_properties().contains(&(key, value.to_owned())), "{key}");

@@ -41,6 +41,8 @@ pub(super) struct Positions {
     former_positions: UnassignedPartitionPositions,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: Vec<Arc<Partition>>,
+    /// Whether a partition may have been assigned whose position the group's coordinator has not been given.
+    has_unannounced_positions: bool,
 }
 
 /// Methods that read and change the set of assigned partitions.
@@ -60,6 +62,7 @@ impl Positions {
         let kept: HashSet<_> = self.partitions.iter().map(|state| Arc::as_ptr(state.partition())).collect();
         let new = partitions.into_iter().filter(|partition| !kept.contains(&Arc::as_ptr(partition)));
         let paused: HashSet<_> = self.paused.drain(..).map(|partition| Arc::as_ptr(&partition)).collect();
+        self.has_unannounced_positions = self.group.is_some();
         self.partitions.extend(new.map(|partition| {
             let (position, is_paused) =
                 (self.former_positions.take(&partition), paused.contains(&Arc::as_ptr(&partition)));

@@ -173,9 +173,10 @@ pub(in crate::group) fn describe(name: &str, group: &Group, names: &LazyTopicNam
     members.shared_sort_by(|a, b| a.member_id.cmp(&b.member_id));
     members.iter_mut().for_each(|member| member.assignment.shared_sort());
     let assigned = members.iter().flat_map(|member| &member.assignment);
-    let partitions: SortedSet<_> = group.offsets.keys().chain(assigned).cloned().collect();
+    let has_progress = group.has_progress();
+    let partitions: SortedSet<_> = group.offsets.keys().filter(|_| has_progress).chain(assigned).cloned().collect();
     let offset = |partition: TopicPartition| GroupOffset {
-        committed: group.committed(&partition),
+        committed: group.committed(&partition).filter(|_| has_progress),
         deleted_unread: group.records_deleted_before_consumed.get(&partition).copied().unwrap_or(0),
         partition,
         start: None,

@@ -1,23 +1,50 @@
-//! Start offsets for partitions that are created after a group has subscribed to their topic.
+//! Where a group starts in the partitions in which it has not committed.
 //!
-//! Such a partition is read from offset 0 regardless of `auto.offset.reset`, because the group would otherwise miss its
-//! first records. Subscriptions are tracked only in memory. So that the rule survives a restart, creating a partition
-//! commits offset 0 as a *start placeholder* for each subscribed group that has no commit there. This costs one write
-//! when partitions are created, and only if a group subscribes to them. Kafka would also resume from that offset.
+//! After a restart, `auto.offset.reset` would choose a new start there, and skip the records that have arrived since the first one. So
+//! the broker commits a *start placeholder* for the group, at which a consumer resumes at the latest. There are two kinds:
 //!
-//! `Consumer::committed` does not return a placeholder, because no application committed it. The group's description
-//! does show it, with its lag.
+//! - Creating a partition commits offset 0 for each subscribed group. Subscriptions are tracked only in memory.
+//! - A consumer commits its first position in a partition, unless the group has an offset there.
+//!
+//! `Consumer::committed` does not return a placeholder, because no application committed it. The group's description shows it with
+//! its lag, unless the group has only first positions. Such a group may never commit, so they do not show how far it has read.
+
+use std::time::Duration;
 
 use super::{CoordinatorState, GroupCoordinator};
 use crate::client_types::{OffsetAndMetadata, TopicPattern};
 use crate::collections::HashSet;
-use crate::group::group::offset_record;
-use crate::group::record::{CommittedOffset, CoordinatorRecord};
+use crate::group::group::{GroupKind, offset_record};
+use crate::group::record::{CommittedOffset, CoordinatorRecord, START_POSITION_METADATA};
 use crate::sync::Arc;
-use crate::topic::{Partition, Topic, is_internal};
-use crate::types::{Timestamp, TopicPartition};
+use crate::topic::{Partition, Topic, is_engine_group, is_internal};
+use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::wait::run_blocking_step;
 
 impl GroupCoordinator {
+    /// Stores the first `positions` of a consumer where its group has no offset, and renews the old offsets in the other partitions.
+    /// The write is a [blocking step](run_blocking_step). A failure is only logged, because a full disk must not stop the readers.
+    pub(crate) fn commit_start_positions(self: &Arc<Self>, group: &Arc<str>, positions: Vec<(Arc<Partition>, Offset)>) {
+        let (this, group) = (Arc::clone(self), Arc::clone(group));
+        let retention = self.offsets_retention;
+        let build = move |state: &CoordinatorState, group: &str, now| {
+            state.start_position_records(group, &positions, now, retention)
+        };
+        if build(&self.state(), &group, self.clock.now()).is_empty() {
+            return;
+        }
+        let _ = run_blocking_step(move || {
+            let created = this.log.partition(&group);
+            let written = created.and_then(|_| this.append_records_for_each_group(&[group.to_string()], &build));
+            if let Err(error) = written {
+                tracing::warn!(
+                    "cannot store where group {group:?} has started; until it commits, a restart begins at auto.offset.reset: {error}"
+                );
+            }
+            Ok(())
+        });
+    }
+
     /// Registers a member's subscriptions with its group, so that partitions created later are read from offset 0.
     ///
     /// Each entry pairs a topic name or pattern with the topic metadata version at which the member subscribed. That
@@ -64,6 +91,33 @@ impl GroupCoordinator {
 }
 
 impl CoordinatorState {
+    fn start_position_records(
+        &self,
+        name: &str,
+        positions: &[(Arc<Partition>, Offset)],
+        now: Timestamp,
+        retention: Duration,
+    ) -> Vec<CoordinatorRecord> {
+        let group = self.machine.group(name);
+        if is_engine_group(name) || group.is_some_and(|group| matches!(group.kind, GroupKind::Share(_))) {
+            return Vec::new();
+        }
+        let pending: HashSet<_> = self.pending_commits.partitions_of(name).collect();
+        let record = |(partition, position): &(Arc<Partition>, Offset)| {
+            // The deletion of a topic waits for the coordinator's lock, and then removes its offsets.
+            let log = partition.log().ok().filter(|_| !pending.contains(partition.name()))?;
+            let committed = match group.and_then(|group| group.offset_in(partition)) {
+                Some(committed) => committed.renewed(now, retention)?,
+                None => CommittedOffset {
+                    topic_id: Some(partition.topic_id().into_bytes()),
+                    ..CommittedOffset::start_position(log.high_watermark().min(*position), now)
+                },
+            };
+            Some(offset_record(name, partition.name(), Some(committed)))
+        };
+        positions.iter().filter_map(record).collect()
+    }
+
     /// Returns records that commit offset 0 on behalf of `group`. There is one for each partition of `topic` that has
     /// no committed offset and was created after the group subscribed to one of `subscriptions`.
     fn start_offset_records_for_new_partitions(
@@ -96,10 +150,10 @@ impl CoordinatorState {
     }
 }
 
-/// Returns whether `committed` is the offset 0 that the broker itself commits when a partition is created after the
-/// group has subscribed, as opposed to an application's commit.
-pub(crate) fn is_placeholder_for_new_partition(committed: &OffsetAndMetadata) -> bool {
-    committed.offset() == 0 && committed.metadata() == NEW_PARTITION_PLACEHOLDER_METADATA
+/// Returns whether the broker itself has committed this offset, as opposed to an application.
+pub(crate) fn is_start_placeholder(committed: &OffsetAndMetadata) -> bool {
+    committed.metadata() == START_POSITION_METADATA
+        || committed.offset() == 0 && committed.metadata() == NEW_PARTITION_PLACEHOLDER_METADATA
 }
 
 /// The metadata string that marks an offset commit as made by the broker for a new partition, and not by an

@@ -158,8 +158,10 @@ impl GroupCoordinator {
 
     /// Returns the partitions for which a group has a committed offset, sorted.
     pub(crate) fn committed_partitions(&self, group: &str) -> Vec<TopicPartition> {
-        let partitions = self.state().machine.group(group).map(|group| group.offsets.keys().cloned().collect());
-        let mut partitions: Vec<_> = partitions.unwrap_or_default();
+        let state = self.state();
+        let offsets = state.machine.group(group).into_iter().flat_map(|group| &group.offsets);
+        let committed = offsets.filter(|(_, committed)| !committed.is_start_position());
+        let mut partitions = Vec::from_iter(committed.map(|(partition, _)| partition.clone()));
         partitions.shared_sort();
         partitions
     }

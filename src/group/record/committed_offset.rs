@@ -1,7 +1,10 @@
 //! The value of an offset commit record.
 
+use std::time::Duration;
+
+use crate::collections::ShortVec;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer, uuid_field};
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, whole_millis};
 
 /// A committed offset, as stored in `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,12 +23,46 @@ pub(crate) struct CommittedOffset {
     pub(crate) expire_timestamp: Option<Timestamp>,
     /// The topic id. On disk, all zeros means none.
     pub(crate) topic_id: Option<[u8; 16]>,
+    /// The number of deleted offsets from `offset` on that had no record, such as those of transaction markers. The group has not
+    /// missed those, but the log can no longer show that.
+    pub(crate) offsets_without_records: u64,
 }
+
+/// The metadata that marks the first position of a consumer, which the broker commits for its group. It is stored on disk.
+pub(crate) const START_POSITION_METADATA: &str = "the group started here, and has not committed";
+
+/// An offset in use is written again after this share of `offsets.retention.minutes`.
+const RENEWALS_PER_RETENTION: u32 = 16;
 
 impl CommittedOffset {
     /// Creates a commit without a leader epoch, an expiry time or a topic id.
     pub(crate) fn new(offset: Offset, metadata: &str, commit_timestamp: Timestamp) -> Self {
         CommittedOffset { offset, metadata: metadata.to_owned(), commit_timestamp, ..CommittedOffset::default() }
+    }
+
+    pub(crate) fn start_position(offset: Offset, now: Timestamp) -> Self {
+        CommittedOffset::new(offset, START_POSITION_METADATA, now)
+    }
+
+    pub(crate) fn is_start_position(&self) -> bool {
+        self.metadata == START_POSITION_METADATA
+    }
+
+    /// Returns this offset with the time `now`, unless it is still fresh. Its `retention` then counts from its last use.
+    pub(crate) fn renewed(&self, now: Timestamp, retention: Duration) -> Option<Self> {
+        let is_due = self.commit_timestamp.saturating_add(whole_millis(retention / RENEWALS_PER_RETENTION)) < now;
+        (is_due && self.expire_timestamp.is_none()).then(|| CommittedOffset { commit_timestamp: now, ..self.clone() })
+    }
+
+    /// Returns the number of records between this offset and a higher `log_start`.
+    pub(crate) fn missed_below(&self, log_start: Offset) -> u64 {
+        u64::try_from(log_start.saturating_sub(self.offset)).unwrap_or(0).saturating_sub(self.offsets_without_records)
+    }
+
+    /// Returns an upper bound on the encoded size of the metadata and of our own tagged field.
+    pub(super) fn max_encoded_len(&self) -> usize {
+        const TAGGED_FIELD_BYTES: usize = 11;
+        self.metadata.len() + if self.offsets_without_records == 0 { 0 } else { TAGGED_FIELD_BYTES }
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, Malformed> {
@@ -36,10 +73,13 @@ impl CommittedOffset {
             commit_timestamp: reader.i64()?,
             expire_timestamp: if version == VERSION_WITH_EXPIRE_TIMESTAMP { reader.optional_i64()? } else { None },
             topic_id: None,
+            offsets_without_records: 0,
         };
         reader.end_of_struct(|tag, bytes| {
             if tag == TOPIC_ID_TAG {
                 committed.topic_id = Some(uuid_field(bytes)?).filter(|id| *id != NO_TOPIC_ID);
+            } else if tag == OFFSETS_WITHOUT_RECORDS_TAG {
+                committed.offsets_without_records = bytes.try_into().map_or(0, u64::from_be_bytes);
             }
             Ok(())
         })?;
@@ -56,11 +96,13 @@ impl CommittedOffset {
         writer.optional_i32(self.leader_epoch);
         writer.string(&self.metadata)?;
         writer.i64(self.commit_timestamp);
-        match &self.topic_id {
-            // A tagged field is omitted if it has its default value.
-            None | Some(NO_TOPIC_ID) => writer.end_of_struct(&[]),
-            Some(topic_id) => writer.end_of_struct(&[(TOPIC_ID_TAG, topic_id)]),
-        }
+        // A tagged field is omitted if it has its default value.
+        let without_records = self.offsets_without_records.to_be_bytes();
+        let mut fields = ShortVec::<(u32, &[u8])>::new();
+        fields.extend(self.topic_id.as_ref().filter(|id| **id != NO_TOPIC_ID).map(|id| (TOPIC_ID_TAG, &id[..])));
+        fields
+            .extend((0 < self.offsets_without_records).then_some((OFFSETS_WITHOUT_RECORDS_TAG, &without_records[..])));
+        writer.end_of_struct(&fields)
     }
 
     fn encode_with_expire_timestamp(&self, expire_timestamp: Timestamp, value: &mut Vec<u8>) -> Result<(), TooLong> {
@@ -82,6 +124,9 @@ const VERSION_WITH_EXPIRE_TIMESTAMP: i16 = 1;
 
 /// The tag of the topic id in version 4 of a committed offset.
 const TOPIC_ID_TAG: u32 = 0;
+
+/// A tag of our own, far above Kafka's. Kafka and older releases skip it.
+const OFFSETS_WITHOUT_RECORDS_TAG: u32 = 10_000;
 
 /// Kafka's all-zero id for "no topic", which is the default of the tagged field.
 pub(super) const NO_TOPIC_ID: [u8; 16] = [0; 16];

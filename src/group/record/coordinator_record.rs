@@ -102,7 +102,7 @@ impl CoordinatorRecord {
         const MAX_FIXED_FIELD_BYTES: usize = 100;
         let variable_bytes = match self {
             CoordinatorRecord::OffsetCommit { group, topic, committed, .. } => {
-                group.len() + topic.len() + committed.as_ref().map_or(0, |committed| committed.metadata.len())
+                group.len() + topic.len() + committed.as_ref().map_or(0, CommittedOffset::max_encoded_len)
             }
             CoordinatorRecord::GroupMetadata { group, metadata } => {
                 group.len() + metadata.as_ref().map_or(0, GroupMetadata::max_encoded_len)

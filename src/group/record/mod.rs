@@ -77,7 +77,7 @@ mod share_group_record;
 mod tests;
 mod value;
 
-pub(crate) use committed_offset::CommittedOffset;
+pub(crate) use committed_offset::{CommittedOffset, START_POSITION_METADATA};
 pub(crate) use consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetAssignmentEpoch};
 pub(crate) use consumer_member::ConsumerMember;
 pub(crate) use coordinator_record::CoordinatorRecord;

@@ -594,8 +594,8 @@ impl PartitionCopy {
     /// Compares records that were just appended with the settings of the local topic.
     fn assess_expiry(&mut self, messages: &[ConsumedRecord]) -> Result<()> {
         let config = self.partition.log()?.config();
-        if config.get_retention_share_hold() {
-            return Ok(()); // the retention waits for the topic's share groups
+        if config.get_retention_share_hold() || !config.get_retention_groups().is_empty() {
+            return Ok(()); // the retention waits for the topic's groups
         }
         let limits = TopicLimits::of(&config);
         let now = self.clock.now();

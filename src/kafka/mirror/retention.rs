@@ -32,7 +32,8 @@ pub(super) fn delete_replicated_records(
 ) -> Result<Vec<String>> {
     let (readers, mut blocking_groups) = (group_positions_by_topic(engine, mirror_group)?, BTreeSet::new());
     for (name, part) in &source.partitions {
-        let policy = engine.topics.get(name.topic())?.config().get_cleanup_policy();
+        let topic = engine.topics.get(name.topic())?;
+        let policy = topic.config().get_cleanup_policy();
         let start = part.partition.log_start()?;
         let deletable_end = part.replicated_end_offset.min(part.expiry.safe_end());
         let mut before = deletable_end;
@@ -45,14 +46,21 @@ pub(super) fn delete_replicated_records(
             let position = offsets.get(&name.partition()).copied().unwrap_or(0);
             if position < deletable_end {
                 before = before.min(position);
-                blocking_groups.insert(group);
+                blocking_groups.insert(group.clone());
+            }
+        }
+        for group in topic.config().get_retention_groups() {
+            let position = engine.coordinator.first_held_offset(group, &part.partition);
+            if position < deletable_end {
+                before = before.min(position);
+                blocking_groups.insert(group.clone());
             }
         }
         if start < before {
             part.partition.delete_records_once(before)?;
         }
     }
-    Ok(blocking_groups.into_iter().cloned().collect())
+    Ok(blocking_groups.into_iter().collect())
 }
 
 /// A group's name and its offset in each partition of one topic.

@@ -1,14 +1,18 @@
 //! Validation of fetched batches. It also decides which batches the reader skips, such as control batches and aborted
 //! batches.
 
+use std::ops::Range;
+
 use super::crc_cache::{self, VerifiedChunk};
 use crate::error::{Error, ErrorKind};
 use crate::log::fetch::read::Fetched;
 use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
 use crate::record::{Batch, BatchHeader, Compression, Malformed};
-use crate::segment::{bad_offsets_error, has_expected_base_offset};
+use crate::segment::{
+    DamagedBatches, SegmentEnd, bad_offsets_error, has_contradictory_last_offset, has_expected_base_offset,
+};
 use crate::sys::prefetch_lines;
-use crate::types::Offset;
+use crate::types::{FilePos, Offset};
 
 /// Validates the batches of a fetch in order.
 #[derive(Debug)]
@@ -196,7 +200,9 @@ impl<'a> BatchValidator<'a> {
         if !follows || batch.last_offset() < self.fetched.offset() {
             return Err(bad_offsets_error(batch).into());
         }
-        if self.check_crcs && !is_chunk_verified {
+        // A wrong last offset would make the reader skip the start of the next batch.
+        let is_suspect = has_contradictory_last_offset(batch, self.fetched.offset_gaps_allowed_below());
+        if (self.check_crcs || is_suspect) && !is_chunk_verified {
             batch.verify_crc_prefetching(rest)?;
         }
         match transaction_outcome(self.fetched.transactions.as_deref(), batch) {
@@ -228,8 +234,12 @@ impl<'a> BatchValidator<'a> {
         expected: Offset,
     ) -> Option<(Batch<'a>, &'a [u8], Offset)> {
         let (batch, rest, next_offset) = Batch::parse_expected_before(bytes, expected, self.fast_path_end)?;
-        let is_valid =
-            batch.attributes().is_plain() && (!self.check_crcs || batch.verify_crc_prefetching(rest).is_ok());
+        let is_valid = batch.attributes().is_plain()
+            && if self.check_crcs {
+                batch.verify_crc_prefetching(rest).is_ok()
+            } else {
+                !has_contradictory_last_offset(&batch, 0)
+            };
         is_valid.then_some((batch, rest, next_offset))
     }
 
@@ -294,9 +304,30 @@ impl<'a> BatchValidator<'a> {
         let error = error.in_partition(self.fetched.partition());
         match self.fetched.segment_slices().get(cursor.slice) {
             Some(slice) => {
-                error.at_file(&slice.segment.path()).at_file_pos(u64::from(slice.range.start) + cursor.position as u64)
+                let next = self.offset_after_batch(slice.bytes().get(cursor.position..).unwrap_or_default());
+                let file_pos = u64::from(slice.range.start) + cursor.position as u64;
+                error.at_file(&slice.segment.path()).at_file_pos(file_pos).readable_from(next.unwrap_or(offset))
             }
             None => error,
         }
+    }
+
+    /// Returns the offset after the unreadable batch at the start of `bytes`, which reach to the end of its slice. In doubt the
+    /// result is too low, which only repeats the error.
+    fn offset_after_batch(&self, bytes: &[u8]) -> Option<Offset> {
+        let header = BatchHeader::from_prefix_unchecked(bytes)?;
+        let start = SegmentEnd::start_of(self.expected.unwrap_or(header.base_offset()));
+        let read =
+            |range: Range<FilePos>| Ok(bytes.get(range.start as usize..range.end as usize).unwrap_or_default().into());
+        let offset_gaps_allowed_below = self.fetched.offset_gaps_allowed_below();
+        let len = bytes.len() as FilePos;
+        let batches = DamagedBatches { read: &read, len, known_end: None, offset_gaps_allowed_below };
+        if let Ok(Some((_, next))) = batches.find_intact(start, &|file_pos, _| 0 < file_pos) {
+            return Some(next.base_offset());
+        }
+        let (span, count) = (Offset::from(header.last_offset_delta()) + 1, Offset::from(header.record_count()));
+        let following = self.fetched.following_batch_base_offset().filter(|_| header.size() == bytes.len());
+        let agrees = |next: &Offset| [span, count].contains(&next.saturating_sub(start.offset));
+        Some(following.filter(agrees).unwrap_or(start.offset.saturating_add(span.min(count))))
     }
 }

@@ -283,7 +283,7 @@ impl Log {
     }
 
     /// Returns whether no segment has been added, removed or replaced since `view` was loaded.
-    fn is_segment_list_current(&self, view: &SegmentList) -> bool {
+    pub(super) fn is_segment_list_current(&self, view: &SegmentList) -> bool {
         std::ptr::eq(Arc::as_ptr(&self.view.load()), view)
     }
 
@@ -473,9 +473,11 @@ impl Log {
             SegmentReadError::Io(_) if self.context.open_files.is_closed() => Error::closed(),
             SegmentReadError::Io(error) => Error::io("read the segment", &segment.path(), error),
             SegmentReadError::Corrupt(offset, file_pos, reason) => {
-                Error::new(ErrorKind::CorruptRecord { offset: offset.max(requested), reason })
-                    .at_file(&segment.path())
-                    .at_file_pos(u64::from(file_pos))
+                let offset = offset.max(requested);
+                let error = Error::new(ErrorKind::CorruptRecord { offset, reason });
+                let reader = segment.reader_if_open();
+                let next = reader.and_then(|reader| reader.next_readable_offset(offset, segment.visible_end()).ok());
+                error.at_file(&segment.path()).at_file_pos(u64::from(file_pos)).readable_from(next.unwrap_or(offset))
             }
         };
         error.in_partition(self.partition())

@@ -96,6 +96,16 @@ impl Log {
         }
         self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
     }
+
+    /// Returns whether synced records lie after the recovery point, where recovery can take damage for a torn write.
+    pub(crate) fn has_synced_records_after_recovery_point(&self) -> bool {
+        self.checkpointer.recovery_point() < self.durable_offset() && self.is_writable() && !self.is_closed()
+    }
+
+    /// Syncs the log, and moves the recovery point to its end.
+    pub(crate) fn checkpoint_now(&self) -> Result<()> {
+        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
+    }
 }
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
@@ -209,6 +219,10 @@ impl Checkpointer {
                 active.update_modification_time(); // recovery does that only for records after the checkpoint
                 let end =
                     active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(active, error))?;
+                if end.offset < old_recovery_point && moves_start {
+                    drop(sealed);
+                    return self.advance_log_start_to_segment_base(log, log_start);
+                }
                 if end.offset < old_recovery_point {
                     return Ok(()); // retention has deleted all of it meanwhile
                 }
@@ -229,8 +243,8 @@ impl Checkpointer {
         self.advance_log_start_to_segment_base(log, log.log_start())
     }
 
-    /// Advances the log start offset to `log_start`, which must be the base offset of a segment or the current log
-    /// start offset. The new offset is written to the checkpoint before readers see it.
+    /// Advances the log start offset to `log_start`, which must be the base offset of a segment, or not above the
+    /// recovery point. The new offset is written to the checkpoint before readers see it.
     ///
     /// The records below `log_start` are not synced. It does not matter if a crash damages them, because recovery
     /// ignores all segments below the log start offset.

@@ -72,7 +72,7 @@ pub(crate) fn decide_recovery_action(
             DamageKind::Torn | DamageKind::Damaged | DamageKind::Gap | DamageKind::Short,
             DamageLocation::BelowRecoveryPoint | DamageLocation::ImportedMiddle,
         ) => match on_corruption {
-            OnCorruption::Fail => RecoveryAction::Reject,
+            OnCorruption::Fail | OnCorruption::Skip => RecoveryAction::Reject,
             OnCorruption::Truncate => RecoveryAction::Truncate,
             OnCorruption::Quarantine => RecoveryAction::TruncateAndQuarantine,
         },

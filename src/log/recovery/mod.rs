@@ -5,6 +5,7 @@
 //! | [`recover`], [`segment_scan`] | [`Log::open`](super::Log::open) and the scan from the recovery point |
 //! | [`decision`] | the classification of damage, shared with `verify` and `repair` |
 //! | [`missing_segments`], [`torn_write`] | damage that resembles compaction or a crash |
+//! | [`deleted_damage`] | damage below the log start offset, which has no effect |
 //! | [`truncate`] | truncation after the last valid batch |
 //! | [`quarantine`] | the `.corrupt` files that preserve removed bytes |
 //! | [`preallocated_tail`] | trailing zeros, which are neither data nor damage |
@@ -19,6 +20,7 @@
 //!
 //! - By default, records below the checkpoint's recovery point are never truncated. Damage there is reported and left
 //!   in place, unless `on.corruption` is `truncate` or `quarantine`.
+//! - The same holds for damage after the recovery point that no crash explains, if intact batches follow it.
 //! - Data that was found only in the page cache is synced and verified before the log opens.
 //!
 //! # After a crash
@@ -27,6 +29,7 @@
 //! that it covers are durable.
 
 pub(super) mod decision;
+pub(super) mod deleted_damage;
 pub(super) mod device_cache;
 pub(super) mod losses;
 pub(super) mod missing_segments;

@@ -26,6 +26,8 @@ pub struct PartitionRecovery {
     pub leftovers: usize,
     /// Metadata files that were damaged, with what replaced them, and segments that contain only zeros.
     pub damaged_files: Vec<DamagedFile>,
+    /// Whether `on.corruption=skip` has repaired the log.
+    pub(crate) is_repaired: bool,
 }
 
 /// A file that was damaged, or that was missing although its second copy existed.
@@ -66,6 +68,9 @@ pub struct Cut {
     pub reason: String,
     /// The quarantine files that hold the removed bytes, if those may be more than one incomplete batch.
     pub kept_in: Vec<PathBuf>,
+    /// Whether intact batches followed the damage. A power cut can leave that among unsynced batches, but so can later damage to
+    /// synced ones.
+    pub has_intact_batches: bool,
 }
 
 impl PartitionRecovery {
@@ -79,14 +84,18 @@ impl PartitionRecovery {
             damage: None,
             leftovers: 0,
             damaged_files: Vec::new(),
+            is_repaired: false,
         }
     }
 }
 
 impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Cut { file, file_pos, bytes, log_end, reason, kept_in } = self;
+        let Cut { file, file_pos, bytes, log_end, reason, kept_in, has_intact_batches } = self;
         write!(f, "cut {bytes} bytes from byte {file_pos} of {}: {reason}; log end {log_end}", file.display())?;
+        if *has_intact_batches {
+            f.write_str("; they include intact batches")?;
+        }
         kept_in.iter().try_for_each(|path| write!(f, "; kept in {}", path.display()))
     }
 }

@@ -3,13 +3,17 @@
 use std::io;
 use std::path::Path;
 
+use super::decision::{DamageClassifier, DamageKind};
+use super::deleted_damage::end_of_deleted_damage;
 use super::device_cache::{DeviceCheck, UnverifiedFile};
 use super::preallocated_tail::is_batch_boundary;
 use super::recover::{LastShutdown, LogRecovery};
 use super::shared_syncs::RECOVERY_SYNC_POINTS;
+use super::torn_write::is_explained_by_power_cut;
 use crate::error::Result;
 use crate::segment::{
-    Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, has_valid_batch_after_damage, scan,
+    Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, batch_after_corrupt_batch,
+    has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
@@ -51,7 +55,13 @@ impl LogRecovery<'_> {
             // segment from its beginning to find out.
             scanned = self.scan_batches(&context, &*file, beginning, len)?;
         }
-        let (found, indexes) = scanned;
+        let (mut found, mut indexes) = scanned;
+        while let Some(damage) = found.damage
+            && let Some(next) = self.pass_damage(&context, &*file, damage, found.end(), len)?
+        {
+            found = self.scan_batches(&context, &*file, next, len)?.0;
+            indexes = None;
+        }
         // An interrupted repair leaves the position of the old file. A later replay would start there, inside a new batch.
         if let Some(position) = self.recovery_point_position(context.base).filter(|_| indexes.is_some()) {
             let holds = position.file_pos == 0 || position.file_pos <= found.valid_end && ends_there(position)?;
@@ -59,6 +69,35 @@ impl LogRecovery<'_> {
         }
         let (file_len, len) = (len, self.len_without_preallocated_tail(&found, len));
         Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
+    }
+
+    /// Returns where the scan continues after the `damage` at `start`, if that is no reason to end the log. Records the offsets that are
+    /// unreadable.
+    fn pass_damage(
+        &mut self,
+        context: &SegmentContext,
+        file: &dyn DiskFile,
+        damage: Damage,
+        start: SegmentEnd,
+        len: FilePos,
+    ) -> Result<Option<SegmentEnd>> {
+        let (log_context, offsets) = (self.context, context.expected_offsets(start.offset));
+        let read_error = |error| log_context.read_error(context.base, error);
+        let deleted = end_of_deleted_damage(file, start.file_pos..len, offsets, self.checkpoint).map_err(read_error)?;
+        if deleted.is_some() || self.context.config.get_on_corruption().truncates() {
+            return Ok(deleted);
+        }
+        let synced_end = self.recovery_point_position(context.base).map(|position| position.file_pos);
+        let next = batch_after_corrupt_batch(file, start.file_pos..len, offsets, synced_end).map_err(read_error)?;
+        let Some(next) = next else { return Ok(None) };
+        let location = self.classifier().locate_damage(start.offset, true);
+        if DamageClassifier::is_truncated_on_open(DamageKind::Damaged, location)
+            && is_explained_by_power_cut(file, start).map_err(read_error)?
+        {
+            return Ok(None);
+        }
+        self.record_damage(start.offset, next.offset, &context.log_path(), start.file_pos, &damage.to_string());
+        Ok(Some(next))
     }
 
     /// Opens a segment file, and ensures that its content in the page cache is also on the device.

@@ -35,7 +35,7 @@ impl LogRecovery<'_> {
         reason: String,
         quarantine: QuarantineScope,
         is_interrupted_write: bool,
-    ) -> Result<()> {
+    ) -> Result<Cut> {
         let ScannedSegment { segment_context, file_len, len, .. } = scanned;
         let (path, end) = (segment_context.log_path(), scanned.scan.end());
         let mut kept_in = Vec::new();
@@ -63,15 +63,15 @@ impl LogRecovery<'_> {
         // If the scan stopped at zeros, records were expected in their place. Report all those zeros as removed bytes,
         // instead of ignoring them as preallocated space.
         let len = if scanned.scan.damage == Some(Damage::Zeros) { file_len } else { len };
-        self.recovery.cut = Some(Cut {
+        Ok(Cut {
             file_pos: u64::from(end.file_pos),
             bytes: u64::from(len - end.file_pos) + following_bytes,
             log_end: end.offset,
             file: path,
             reason,
             kept_in,
-        });
-        Ok(())
+            has_intact_batches: false,
+        })
     }
 
     /// Truncates a segment file at `end` by replacing it with a shorter copy. The original must not shrink, because a

@@ -4,16 +4,12 @@
 
 use std::ops::Range;
 
+use super::record_spans::RecordSpans;
 use crate::log::log::Log;
-use crate::log::producer::aborted_txns::read_marker;
-use crate::record::{Batch, ControlType};
 use crate::types::{MissCause, Offset};
 
 /// The number of deletions that are remembered after they have been checked. Consecutive ones with the same cause count as one.
 const CHECKED_DELETIONS_MAX: usize = 16;
-
-/// The number of batches without committed records that [`Log::end_of_records`] passes before it assumes a record.
-const TRAILING_BATCHES_MAX: usize = 1000;
 
 /// Records that were deleted for one reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +49,7 @@ pub(crate) struct UncheckedDeletions {
 #[derive(Debug)]
 struct Advance {
     offsets: Range<Offset>,
-    /// The end of the last committed record in `offsets`.
-    records_end: Offset,
+    records: RecordSpans,
     cause: MissCause,
 }
 
@@ -74,21 +69,22 @@ impl DeletionHistory {
         self.advances.retain(|earlier| earlier.offsets.start < start); // the others have failed
         let Some(last) = self.advances.last_mut() else { return self.advances.push(advance) };
         last.offsets.end = start;
-        last.records_end = last.records_end.min(start);
+        last.records.truncate(start);
         if last.cause != advance.cause {
             return self.advances.push(advance);
         }
         last.offsets.end = advance.offsets.end;
-        if start < advance.records_end {
-            last.records_end = advance.records_end;
-        }
+        last.records.append(advance.records);
     }
 
     fn deleted_within(&self, offsets: &Range<Offset>) -> Vec<DeletedRecords> {
         let known_from = self.advances.first().map_or(Offset::MAX, |first| first.offsets.start);
         let unknown = DeletedRecords::all(0..known_from, MissCause::Unknown);
-        let known = self.advances.iter().map(|it| DeletedRecords::all(it.offsets.start..it.records_end, it.cause));
-        std::iter::once(unknown).chain(known).filter_map(|deleted| deleted.within(offsets)).collect()
+        let known = self.advances.iter().filter_map(|advance| {
+            let (offsets, count) = advance.records.within(offsets)?;
+            Some(DeletedRecords { offsets, count, cause: advance.cause })
+        });
+        unknown.within(offsets).into_iter().chain(known).collect()
     }
 
     fn take_unchecked(&mut self, log_start: Offset) -> UncheckedDeletions {
@@ -106,8 +102,8 @@ impl Log {
     /// Notes why the log start is about to advance to `to`. A reader that sees the new start then also finds the cause.
     pub(super) fn note_advance_of_start(&self, to: Offset, cause: MissCause) {
         let offsets = self.log_start()..to;
-        let records_end = self.end_of_records(offsets.clone());
-        self.retention.history.lock().begin_advance(Advance { offsets, records_end, cause });
+        let records = self.record_spans(offsets.clone());
+        self.retention.history.lock().begin_advance(Advance { offsets, records, cause });
         self.context.disk_usage.request_deletion_check(self.partition());
     }
 
@@ -134,46 +130,6 @@ impl Log {
         }
         history.take_unchecked(log_start)
     }
-
-    /// Returns the end of the last committed record in `offsets`, or their start if they have none. A reader that stands there
-    /// has only transaction markers and aborted records ahead of it. An unreadable batch counts as a record.
-    pub(crate) fn end_of_records(&self, offsets: Range<Offset>) -> Offset {
-        let mut end = offsets.end;
-        let mut aborting_producers = Vec::new();
-        for _ in 0..TRAILING_BATCHES_MAX {
-            if end <= offsets.start {
-                break;
-            }
-            match self.base_of_batch_without_records(end - 1, &mut aborting_producers) {
-                Some(base) => end = base,
-                None => break,
-            }
-        }
-        end.max(offsets.start)
-    }
-
-    /// Returns the base offset of the batch at `offset`, if it has no committed record. `aborting_producers` has the producers
-    /// whose next marker is an abort, and is updated for the batches before this one.
-    fn base_of_batch_without_records(&self, offset: Offset, aborting_producers: &mut Vec<i64>) -> Option<Offset> {
-        let view = self.view.load_full();
-        let segment = view.segments_from(offset).first()?;
-        let reader = segment.reader().ok()?;
-        let (file_pos, header) = reader.find_batch(offset, segment.visible_end()).ok()??;
-        if offset < header.base_offset() {
-            return None; // a gap that compaction has left
-        }
-        let producer_id = header.producer_id();
-        if header.is_control() && 0 < header.record_count() {
-            let bytes = reader.batch_bytes(file_pos, &header).ok()?;
-            let marker = read_marker(&Batch::parse_first(&bytes).ok()??).ok()?;
-            aborting_producers.retain(|other| Some(*other) != producer_id);
-            if marker == Some(ControlType::Abort) {
-                aborting_producers.extend(producer_id);
-            }
-        }
-        let is_aborted = header.is_transactional() && producer_id.is_some_and(|id| aborting_producers.contains(&id));
-        (header.is_control() || header.record_count() == 0 || is_aborted).then(|| header.base_offset())
-    }
 }
 
 #[cfg(test)]
@@ -182,7 +138,7 @@ mod tests {
     use crate::types::MissCause::{DeleteRecords, DropOldest, RetentionMs, Unknown};
 
     fn advance(history: &mut DeletionHistory, offsets: Range<Offset>, cause: MissCause) {
-        history.begin_advance(Advance { records_end: offsets.end, offsets, cause });
+        history.begin_advance(Advance { records: RecordSpans::full(offsets.clone()), offsets, cause });
     }
 
     #[test]

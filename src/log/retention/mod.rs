@@ -5,6 +5,8 @@
 //! | [`delete_segments`] | deletion by age, by size and on request |
 //! | [`eviction`] | what `drop-oldest` deletes next |
 //! | [`history`] | what was deleted and why, for detecting the loss of unread records |
+//! | [`record_spans`] | which offsets have records, so that a report counts no markers and gaps |
+//! | [`release`] | deletion that the application allows, and does not wait for |
 //! | [`segment_size`] | how early a segment rolls, so that limits can be kept |
 //! | [`spool`] | the mark of a log whose records the application deletes itself |
 //! | [`usage`] | the total size of the logs in a data directory, and its limit |
@@ -22,8 +24,10 @@
 pub(super) mod delete_segments;
 pub(super) mod eviction;
 pub(super) mod history;
+mod record_spans;
+mod release;
 mod segment_size;
-mod spool;
+pub(super) mod spool;
 mod tombstones;
 pub(super) mod usage;
 mod workspace;

@@ -91,5 +91,5 @@ pub(super) fn age_to_roll_for_expiry(retention: Duration, len: FilePos, segment_
 }
 
 fn size_limit(config: &TopicConfig) -> Option<u64> {
-    config.get_retention_bytes().filter(|_| config.get_cleanup_policy().deletes() && !config.get_retention_share_hold())
+    config.get_retention_bytes().filter(|_| config.expires_records() && !config.get_retention_share_hold())
 }

@@ -72,11 +72,22 @@ fn records_of_a_killed_process_are_verified_and_durable_when_the_log_opens() {
 }
 
 #[test]
-fn records_after_corruption_are_quarantined_after_a_kill() {
+fn records_after_corruption_stay_readable_after_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     fill(&open(dir.path(), LastShutdown::Crash).0, 20);
     damage(dir.path(), 5);
     let (log, recovery) = open(dir.path(), LastShutdown::Kill);
+    assert!(recovery.cut.is_none() && recovery.damage.is_some(), "{recovery:?}");
+    assert!((0..20).filter(|offset| !is_readable(&log, *offset)).eq([5]));
+}
+
+#[test]
+fn records_after_corruption_are_quarantined_after_a_kill_if_the_topic_allows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&open(dir.path(), LastShutdown::Crash).0, 20);
+    damage(dir.path(), 5);
+    let config = config().on_corruption(crate::OnCorruption::Quarantine);
+    let (log, recovery) = open_with(dir.path(), config, LastShutdown::Kill);
     assert_eq!((log.log_end(), recovery.cut.map(|cut| cut.kept_in.len())), (5, Some(1)));
 }
 

@@ -335,7 +335,7 @@ fn read_only_fetch_result_survives_truncation_by_recovery() {
     drop(log);
     // Simulate a power cut with durability `os`, which corrupts the end of the first segment.
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
-    crate::sys::FileExt::write_all_at(&file, &[8; 50], end - 50).unwrap();
+    crate::sys::FileExt::write_all_at(&file, &[0; 1024], end - 1024).unwrap();
     let reader = Log::open_read_only(log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())).unwrap();
     let held = reader.fetch(0, FetchBudget::new(1 << 20)).unwrap();
     assert!(held.len() as u64 >= whole);

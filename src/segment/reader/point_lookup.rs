@@ -8,6 +8,7 @@ use crate::record::{Batch, BatchHeader};
 use crate::segment::end::SegmentEnd;
 use crate::segment::headers::skip_batches;
 use crate::segment::offset_index::IndexEntry;
+use crate::segment::resync::has_contradictory_last_offset;
 use crate::sys::prefetch_lines;
 use crate::types::{FilePos, Offset};
 
@@ -44,7 +45,8 @@ impl SegmentReader {
         }
         let (found, _) = skip_batches(bytes, start, offset);
         let (batch, _) = Batch::parse_expected(bytes.get(found.file_pos as usize..)?, found.offset)?;
-        (offset <= batch.last_offset()).then_some((found.file_pos, batch))
+        let is_plausible = !has_contradictory_last_offset(&batch, self.context.offset_gaps_allowed_below);
+        (offset <= batch.last_offset() && is_plausible).then_some((found.file_pos, batch))
     }
 
     /// Returns the batch that `entry` points to, if its header is valid and confirms the entry.
@@ -52,7 +54,8 @@ impl SegmentReader {
     fn indexed_batch<'a>(&self, bytes: &'a [u8], entry: IndexEntry) -> Option<Batch<'a>> {
         let bytes = bytes.get(entry.file_pos as usize..)?;
         let (batch, _) = Batch::parse_expected(bytes, BatchHeader::from_prefix_unchecked(bytes)?.base_offset())?;
-        (batch.last_offset() - self.base() == Offset::from(entry.relative_offset)).then_some(batch)
+        let is_plausible = !has_contradictory_last_offset(&batch, self.context.offset_gaps_allowed_below);
+        (batch.last_offset() - self.base() == Offset::from(entry.relative_offset) && is_plausible).then_some(batch)
     }
 }
 

@@ -143,12 +143,26 @@ impl Topics {
         let mut parts = vec![format!("{bytes} of the {limit} bytes of store.max.bytes are used")];
         let largest = topics.iter().take(NAMED_TOPICS_MAX).filter(|(size, _)| bytes / 100 < *size);
         parts.extend(largest.map(|(size, topic)| {
+            if let Some(group) = holding_group(topic) {
+                return format!(
+                    "records in {} that group {group:?} has not committed take {size} bytes (run its consumers, or remove it from \
+                     the topic's retention.groups)",
+                    topic.name()
+                );
+            }
             let (content, remedy) = content_and_remedy(topic);
             format!("{content} in {} take {size} bytes ({remedy})", topic.name())
         }));
         parts.push("a higher limit makes room too".to_owned());
         parts.join("; ")
     }
+}
+
+/// Returns the group that keeps the records of the largest partition, if the topic has `retention.groups`.
+fn holding_group(topic: &Topic) -> Option<String> {
+    let groups = topic.config().get_retention_groups();
+    let largest = topic.partitions().iter().max_by_key(|partition| partition.size().unwrap_or(0))?;
+    (!groups.is_empty()).then(|| largest.slowest_group().unwrap_or_else(|| groups.join(",")))
 }
 
 fn content_and_remedy(topic: &Topic) -> (&'static str, &'static str) {

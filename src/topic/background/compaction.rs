@@ -11,6 +11,7 @@ use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerOptions, CleanerOutc
 use crate::sync::{Arc, AtomicU64, Condvar, Mutex, OnceLock, Ordering};
 use crate::sys::fit_default_in_memory;
 use crate::topic::partition::Partition;
+use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
 
@@ -362,6 +363,17 @@ impl Topics {
         }
         self.flusher().cleaner_signal.notify_segment_sealed(); // wake the cleaner, which skipped any segments sealed during this call
         (total, outcome)
+    }
+
+    /// Rolls and syncs the compacted logs of the application. Continues after a failure, and returns the first error.
+    pub(crate) fn roll_compacted_logs(&self) -> Result<()> {
+        let roll = |partition: &Arc<Partition>| {
+            let rolled = self.catch_partition_panic(partition, || partition.log()?.roll_now());
+            let synced = rolled.and_then(|end| partition.sync_to(end));
+            if partition.log().is_err() { Ok(()) } else { synced } // the topic was deleted, or is unavailable
+        };
+        let partitions = self.compacted_partitions().into_iter().filter(|it| !is_internal(it.name().topic()));
+        partitions.map(|partition| roll(&partition)).fold(Ok(()), Result::and)
     }
 
     /// Compacts a partition up to its current cleanable end, in several passes if its keys do not fit into memory.

@@ -27,5 +27,6 @@ mod compaction_requests;
 pub(super) mod eviction;
 pub(super) mod flusher;
 pub(super) mod reclaimer;
+mod release;
 pub(super) mod seal_thread;
 mod sync_thread;

@@ -4,11 +4,12 @@
 //! |---|---|---|
 //! | a log rolls beyond `retention.bytes` | its oldest segments | the cleaner thread, or the writers if it falls behind |
 //! | a retention check, or a close that catches up on one | finished jobs, and segments by size and by age | the cleaner or the closing thread |
+//! | once a second, a retention check, and every close | [released records](super::release) | the cleaner or the closing thread |
 //! | the store or the disk is full | the steps below | the thread that needs the space, and the cleaner thread |
 //!
 //! When space is short, the steps run in this order, which is that of their cost, until one has freed enough:
 //!
-//! 1. Remove the finished jobs of queues, and delete the segments that retention gives up.
+//! 1. Remove the finished jobs of queues, and delete the released records and the segments that retention gives up.
 //! 2. Trim the first segments of the logs, starting with the one that frees most.
 //! 3. Compact the logs in which that is [worth its cost](super::compaction_requests).
 //!
@@ -35,6 +36,7 @@ use crate::topic::admission::SpaceGoal;
 use crate::topic::partition::Partition;
 use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
+use crate::types::Offset;
 
 /// How much to free on a full disk, whose free space is unknown.
 const FULL_DISK_TARGET_BYTES: u64 = 4 << 20;
@@ -88,6 +90,15 @@ pub(crate) trait QueueSpace: Send + Sync {
     fn unpin_removed_segments(&self);
 }
 
+/// The layer that knows what consumer groups have committed. The caller must hold no lock.
+pub(crate) trait GroupProgress: Send + Sync {
+    /// Returns the groups of `retention.groups` and the mirrors of `partition`, each with the first offset that it still needs.
+    fn holders_of(&self, partition: &Partition) -> Vec<(String, Offset)>;
+
+    /// Makes the commits of `group` survive a power cut.
+    fn sync_commits(&self, group: &str) -> Result<()>;
+}
+
 /// The state behind [`Topics::reclaim_for_writer`] and its relatives. It frees nothing until it is [attached](Topics::attach_reclaimer).
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReclaimer {
@@ -116,6 +127,7 @@ pub(crate) struct SpaceReclaimer {
 struct ReclaimContext {
     topics: Weak<Topics>,
     queues: Weak<dyn QueueSpace>,
+    groups: Weak<dyn GroupProgress>,
     /// Whether retention and compaction may run without being asked for.
     applies_retention: bool,
     compacts: bool,
@@ -191,16 +203,22 @@ impl Topics {
         &self.flusher().reclaimer
     }
 
+    pub(super) fn group_progress(&self) -> Option<Arc<dyn GroupProgress>> {
+        self.reclaimer().context.get()?.groups.upgrade()
+    }
+
     /// Lets the reclaimer work. With the settings of a tool, it frees only what the application has finished or deleted.
     pub(crate) fn attach_reclaimer(
         self: &Arc<Self>,
         queues: Weak<dyn QueueSpace>,
+        groups: Weak<dyn GroupProgress>,
         config: &BrokerConfig,
         opened_at: Instant,
     ) {
         let _ = self.reclaimer().context.set(ReclaimContext {
             topics: Arc::downgrade(self),
             queues,
+            groups,
             applies_retention: config.has_background_retention() && !config.is_for_tool(),
             compacts: config.has_background_compaction() && !config.is_for_tool(),
         });
@@ -348,7 +366,12 @@ impl Topics {
     }
 
     /// Runs one step that frees space in `partition`, and logs its error. The next search or retention check tries again.
-    fn try_to_free<T>(&self, partition: &Arc<Partition>, what: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
+    pub(super) fn try_to_free<T>(
+        &self,
+        partition: &Arc<Partition>,
+        what: &str,
+        step: impl FnOnce() -> Result<T>,
+    ) -> Option<T> {
         let outcome = self.catch_partition_panic(partition, step);
         // Calls that use a partition report that it is unavailable or deleted.
         if let (Err(error), Ok(_)) = (&outcome, partition.log()) {
@@ -365,7 +388,9 @@ impl Topics {
         if !is_short() {
             return;
         }
-        let (_hurry, mut history) = (self.pacer().hurry(), reclaimer.search.lock());
+        let _hurry = self.pacer().hurry();
+        self.delete_released_records_for_space();
+        let mut history = reclaimer.search.lock();
         let (now, changes) = (self.layout.clock.instant(), [usage.change_count(), self.topic_map_version()]);
         let is_repeated = |(at, seen): (Instant, _)| seen == changes && now < at + SEARCH_REUSE_TIME;
         if !is_short() || history.last_search.is_some_and(is_repeated) {
@@ -493,9 +518,10 @@ impl Topics {
         let (finished, freeing) = reclaimer.queues().map_or((0, Ok(())), |queues| {
             queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| self.is_before(deadline))
         });
+        let released = self.delete_released_records();
         let (removed, deleting) = self.apply_retention(self.all_partitions(), deadline);
         self.layout.open_files.forget_dropped();
-        (finished + removed, freeing.and(deleting))
+        (finished + released + removed, freeing.and(deleting))
     }
 
     /// Deletes the finished jobs of the queues that keep none. That needs no delay after the open.

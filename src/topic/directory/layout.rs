@@ -90,7 +90,7 @@ impl DirectoryLayout {
     }
 
     /// Returns the recorder for possible losses that are found now.
-    pub(in crate::topic) fn loss_recorder(&self) -> LossRecorder<'_> {
+    pub(crate) fn loss_recorder(&self) -> LossRecorder<'_> {
         LossRecorder { disk: &*self.disk, dir: &self.dir, reserve: &self.disk_space_reserve, now: self.clock.now() }
     }
 

@@ -19,7 +19,8 @@ use crate::entries::{
 };
 use crate::error::{Error, Result};
 use crate::log::{
-    Checkpoint, DamagedFile, DeviceCheck, JournalDirectory, LastShutdown, Log, PossibleLoss, SharedSyncs,
+    Checkpoint, DamagedFile, DeviceCheck, JournalDirectory, LastShutdown, Log, LogContext, PartitionRecovery,
+    PossibleLoss, SharedSyncs,
 };
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
@@ -29,10 +30,13 @@ use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
 use crate::topic::topic_name::parse_deleted_partition_dir;
 use crate::topic::topics::{PendingDeletion, TopicAdminState};
-use crate::types::TopicPartition;
+use crate::types::{OnCorruption, TopicPartition};
 
 pub(super) const MISSING_DIRECTORY_MESSAGE: &str =
     "the directory of the partition is missing: restore it, or its records are lost";
+
+/// Drops the corrupt batches of a log that is not open, and records them as possible losses. Returns whether it has changed the log.
+pub(crate) type RepairLog = fn(&DirectoryLayout, &TopicPartition, LastShutdown) -> Result<bool>;
 
 /// The state and the results of loading a data directory's topics.
 pub(in crate::topic) struct TopicLoader<'a> {
@@ -47,6 +51,7 @@ pub(in crate::topic) struct TopicLoader<'a> {
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
     kafka_checkpoints: Option<KafkaCheckpoints>,
     syncs: SharedSyncs,
+    repair: RepairLog,
 }
 
 /// Whether a topic was created by thalweg or imported.
@@ -64,6 +69,7 @@ impl<'a> TopicLoader<'a> {
         layout: &'a DirectoryLayout,
         previous_exit: LastShutdown,
         replay: JournalReplay,
+        repair: RepairLog,
     ) -> Result<Self> {
         let previous_exit =
             if replay.damaged.is_empty() { previous_exit } else { LastShutdown::CrashWithDamagedJournal };
@@ -84,6 +90,7 @@ impl<'a> TopicLoader<'a> {
             deferred_replays: replay.deferred,
             kafka_checkpoints: None,
             syncs: replay.syncs,
+            repair,
         };
         let entries = layout.list()?;
         loader.handle_deleted_and_stray_directories(&entries);
@@ -376,8 +383,8 @@ impl<'a> TopicLoader<'a> {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
             let losses = self.layout.loss_recorder();
-            Log::open_with_fallback_checkpoint(
-                log_context,
+            let opened = Log::open_with_fallback_checkpoint(
+                log_context.clone(),
                 self.previous_exit,
                 Some(losses),
                 &mut self.syncs,
@@ -386,10 +393,18 @@ impl<'a> TopicLoader<'a> {
                         || KafkaCheckpoints::load(&*self.layout.disk, &self.layout.dir, &mut self.report.damaged_files);
                     self.kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
                 },
-            )
+            );
+            if config.get_on_corruption() == OnCorruption::Skip {
+                self.skip_corruption(log_context, opened)
+            } else {
+                opened
+            }
         };
         match opened {
             Ok((log, recovery)) => {
+                if let Some(cut) = recovery.cut.as_ref().filter(|cut| cut.has_intact_batches) {
+                    tracing::warn!("recovery has truncated {partition}: {cut}");
+                }
                 self.report.partitions.push(recovery);
                 Ok(log)
             }
@@ -398,6 +413,38 @@ impl<'a> TopicLoader<'a> {
                 Err(error)
             }
         }
+    }
+
+    /// Repairs a log in which recovery has found corruption, and opens it again. It stays damaged if the repair fails.
+    fn skip_corruption(
+        &self,
+        context: LogContext,
+        opened: Result<(Log, PartitionRecovery)>,
+    ) -> Result<(Log, PartitionRecovery)> {
+        let first = match opened {
+            Ok((log, recovery)) if recovery.damage.is_some() => {
+                log.abandon_before_deletion(Error::closed(), self.layout.clock.now());
+                Some(recovery)
+            }
+            Err(error) if error.is_corrupt_record() => None,
+            opened => return opened,
+        };
+        let is_repaired = (self.repair)(self.layout, &context.partition, self.previous_exit).unwrap_or_else(|error| {
+            tracing::error!(
+                "on.corruption=skip cannot repair {}; the next open tries again: {error}",
+                context.partition
+            );
+            true // it may have done some of its steps
+        });
+        let exit = if self.previous_exit == LastShutdown::Kill { LastShutdown::Kill } else { LastShutdown::Crash };
+        let (losses, mut syncs) = (Some(self.layout.loss_recorder()), SharedSyncs::default());
+        let (log, mut recovery) = Log::open_with_fallback_checkpoint(context, exit, losses, &mut syncs, &mut || None)?;
+        if let Some(first) = first {
+            recovery.cut = recovery.cut.or(first.cut);
+            recovery.moved_start = recovery.moved_start.or(first.moved_start);
+            recovery.damaged_files.extend(first.damaged_files);
+        }
+        Ok((log, PartitionRecovery { is_repaired, ..recovery }))
     }
 
     /// Returns whether a partition directory has neither segments nor a checkpoint. Opening such a log would not notice

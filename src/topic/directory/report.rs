@@ -51,10 +51,14 @@ impl RecoveryReport {
         self.partitions.iter().map(|partition| partition.scanned_bytes).sum()
     }
 
-    /// Returns whether every partition was opened, none is corrupt, and no damaged journal is on record. Data that recovery
-    /// truncated does not count as corruption.
+    /// Returns whether nothing needs an operator's attention: every partition was opened, none is corrupt, no possible loss is on
+    /// record, and recovery has [cut off no intact batch](crate::admin::Cut::has_intact_batches). An incomplete last write does not count.
     pub fn is_whole(&self) -> bool {
-        !self.is_journal_damaged && self.are_partitions_whole()
+        let mut cuts = self.partitions.iter().filter_map(|partition| partition.cut.as_ref());
+        !self.is_journal_damaged
+            && self.possible_losses.is_empty()
+            && self.are_partitions_whole()
+            && !cuts.any(|cut| cut.has_intact_batches)
     }
 
     /// Returns whether every partition was opened and none is corrupt, so that the next open need not recover them again.

@@ -23,6 +23,8 @@ pub(super) struct FlushState {
     /// The highest end offset of any append that asked for a stronger durability than `Durability::Os`, and so needs an
     /// fsync. The value never decreases.
     requested_sync_end: AtomicI64,
+    /// The highest offset up to which `sync_async` was asked to sync. Unlike `requested_sync_end`, it delays no acknowledgement.
+    on_demand_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
     segment_seal_pending: AtomicBool,
     /// Whether a checkpoint is requested and has not started.
@@ -90,6 +92,15 @@ impl FlushState {
     /// Returns the end offset of the last append that requested a sync, or 0 if none has.
     pub(super) fn requested_sync_end(&self) -> Offset {
         self.requested_sync_end.load(Ordering::Acquire)
+    }
+
+    pub(super) fn raise_on_demand_sync_end(&self, end: Offset) {
+        self.on_demand_sync_end.fetch_max(end, Ordering::AcqRel);
+    }
+
+    /// Returns the offset up to which a background flush must sync a topic that needs no syncs itself.
+    pub(super) fn wanted_sync_end(&self) -> Offset {
+        self.requested_sync_end().max(self.on_demand_sync_end.load(Ordering::Acquire))
     }
 
     /// Records that the next background flush must seal rolled segments.

@@ -57,7 +57,7 @@ impl Partition {
         self.flush_state.clear_pending_flush(flush);
         let log = self.log.as_ref().ok()?;
         Some(match (log.config().get_durability(), flush) {
-            (Durability::Os, _) => self.flush_state.requested_sync_end(),
+            (Durability::Os, _) => self.flush_state.wanted_sync_end(),
             // Another thread has already synced the records that this delayed flush was scheduled for, so skip the
             // fsync. `end_flush` schedules a new delayed flush for any newer records, which gives their producers time
             // to sync them first.

@@ -7,13 +7,16 @@ use std::ops::Range;
 
 use super::Partition;
 use crate::collections::{HashMap, SharedSort};
-use crate::log::DeletedRecords;
+use crate::log::{DeletedRecords, SpoolMark};
 use crate::topic::missed_records::{Miss, MissReporter};
 use crate::types::{MissCause, Offset};
 
 /// The number of readers, and of ranges for each, whose reported offsets are remembered. Beyond that, one can be counted again.
 const READERS_MAX: usize = 1000;
 const RANGES_PER_READER_MAX: usize = 16;
+
+const SPOOL_NOTE: &str = "the partition counts as a spool since a call of delete_records; if the application does not delete \
+    what it has finished with, remove the file thalweg-spool from the partition's directory";
 
 /// The deleted offsets that were reported for each group. The key `None` stands for all readers without a group.
 #[derive(Debug, Default)]
@@ -58,13 +61,20 @@ impl Partition {
     pub(crate) fn count_deleted_unread(&self, group: Option<&str>, unread: Range<Offset>) -> u64 {
         let Some(log) = self.opened_log() else { return 0 };
         let deleted = log.deleted_within(unread);
+        let is_spool = group.is_none() && !deleted.is_empty() && log.spool_mark() == Some(SpoolMark::DeleteRecords);
         for part in &deleted {
             let new = self.reported_offsets.lock().insert(group, part.offsets.clone());
-            for offsets in new {
-                self.miss_reporter.count(Miss::new(&self.name, group, offsets, part.cause));
+            for DeletedRecords { offsets, count, cause } in new.into_iter().flat_map(|new| log.deleted_within(new)) {
+                let note = is_spool.then_some(SPOOL_NOTE);
+                self.miss_reporter.count(Miss { count, note, ..Miss::new(&self.name, group, offsets, cause) });
             }
         }
         deleted.iter().map(|part| part.count).sum()
+    }
+
+    /// Keeps the deleted `offsets` from being counted for `group`, because the caller knows more about them than the log.
+    pub(crate) fn mark_as_reported(&self, group: &str, offsets: Range<Offset>) {
+        self.reported_offsets.lock().insert(Some(group), offsets);
     }
 
     /// Reports those of `offsets` that `drop-oldest` has deleted in this process. The application needs them, but may give them up.
@@ -85,10 +95,9 @@ impl Partition {
 
     /// Counts the records in `offsets` that are still in the log as missed by `group`. The caller must log the due warnings.
     pub(crate) fn count_skipped(&self, group: Option<&str>, offsets: Range<Offset>, cause: MissCause) {
-        let Some(log) = self.opened_log() else { return };
-        let start = offsets.start.max(log.log_start());
-        let end = log.end_of_records(start..offsets.end);
-        self.miss_reporter.count(Miss::new(&self.name, group, start..end, cause));
+        if let Some((offsets, count)) = self.opened_log().and_then(|log| log.records_within(offsets)) {
+            self.miss_reporter.count(Miss { count, ..Miss::new(&self.name, group, offsets, cause) });
+        }
     }
 
     /// Reports that a reader continues at the end of `skipped`, because its position at the start of them is no longer valid.

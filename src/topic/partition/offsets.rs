@@ -71,7 +71,37 @@ impl Partition {
         self.log().ok()?.leader_epoch_at(offset)
     }
 
-    /// Returns the size of the record batches on disk, in bytes.
+    /// Returns the backlog of a reader at `offset`: the size in bytes of the batches from there to the high watermark.
+    ///
+    /// The batch that contains `offset` counts in full, with its header and after compression. An offset below the log start counts
+    /// from the log start. The call costs one index lookup.
+    ///
+    /// ```
+    /// # use thalweg::{Broker, ProducerRecord, TopicConfig, TopicPartition};
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// # broker.create_topic("spool", 1, TopicConfig::new())?;
+    /// # let name = TopicPartition::new("spool", 0);
+    /// let (spool, mut writer) = (broker.partition(&name)?, broker.partition_writer(&name)?);
+    /// let offset = writer.append(ProducerRecord::new("spool", &[0; 1000]))?;
+    /// assert!(1000 < spool.bytes_from(offset)?);
+    /// assert_eq!(spool.bytes_from(offset + 1)?, 0);
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) for an offset that is negative or above the log end.
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the header of that batch is corrupt.
+    /// - The errors of [`log_start`](Partition::log_start).
+    pub fn bytes_from(&self, offset: Offset) -> Result<u64> {
+        self.fail_if_topic_deleted(self.log_refreshed_from_disk()?.bytes_from(offset))
+    }
+
+    /// Returns the size of the record batches on disk, in bytes. It includes deleted records whose segment is still there, unlike
+    /// [`bytes_from`](Partition::bytes_from).
     ///
     /// # Errors
     ///

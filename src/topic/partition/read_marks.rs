@@ -91,6 +91,10 @@ impl ConsumerReadPositions {
         unread
     }
 
+    pub(super) fn has_consumer_of(&self, group: &str) -> bool {
+        self.consumers.iter().filter_map(Weak::upgrade).any(|consumer| consumer.group() == group)
+    }
+
     /// Returns the read position of each group whose position is known.
     pub(super) fn positions_by_group(&self) -> HashMap<Arc<str>, Offset> {
         let consumers = self.consumers.iter().filter_map(Weak::upgrade);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::Partition;
 use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
 use crate::collections::HashMap;
-use crate::error::Result;
-use crate::log::{Log, OldestPart, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
-use crate::sync::{Arc, OnceLock, Weak};
+use crate::error::{Error, Result};
+use crate::log::{Log, OldestPart, RetentionStats, SpaceReclaimUrgency, SpoolMark, UnfinishedJobOffsets};
+use crate::sync::{Arc, OnceLock, Ordering, Weak};
 use crate::topic::topic_name::is_internal;
 use crate::types::{Offset, Timestamp, whole_millis};
 
@@ -36,7 +36,68 @@ impl Partition {
         observer.map_or(Ok(true), |observer| observer.before_reclaim(self, SpaceReclaimUrgency::Routine < urgency))
     }
 
-    /// Deletes the records below the offset `before`, and returns the new log start.
+    /// Allows the broker to delete the records below the offset `before`. The call does no I/O and takes no lock, so a buffer or a
+    /// write-ahead log can make it after every record. An offset below an earlier one has no effect.
+    ///
+    /// The broker deletes the records about once a second, at once when a writer lacks space, and when it closes. Until then they stay
+    /// readable, and the [log start](Partition::log_start) does not move. **After a crash, they can be back.** Use
+    /// [`delete_records`](Partition::delete_records) if they must be gone when the call returns.
+    ///
+    /// The partition counts as a [spool](crate::manual::buffer) from then on: if retention or `store.full.policy` deletes a record that
+    /// was not released, the broker logs a warning and counts it.
+    ///
+    /// ```
+    /// # use thalweg::{Broker, FetchOptions, ProducerRecord, TopicConfig, TopicPartition};
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// broker.create_topic("spool", 1, TopicConfig::new().retention(None))?;
+    /// # let name = TopicPartition::new("spool", 0);
+    /// # broker.partition_writer(&name)?.append(ProducerRecord::new("spool", "21.5"))?;
+    /// let spool = broker.partition(&name)?;
+    /// let records = spool.fetch(spool.log_start()?, &FetchOptions::new())?.decode(true)?;
+    /// // Ship the records, and then:
+    /// spool.release(records.next_offset())?;
+    /// broker.close()?;
+    /// assert_eq!(spool.log_start()?, 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) for an offset that is negative or above the high watermark.
+    /// - [`PolicyViolation`](crate::ErrorKind::PolicyViolation) for a queue, or a topic that is only compacted.
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`Closed`](crate::ErrorKind::Closed), or the error of a partition that has become read-only.
+    ///
+    /// The broker logs an error of the deletion itself, and tries again.
+    #[inline]
+    pub fn release(&self, before: Offset) -> Result<()> {
+        let log = self.log()?;
+        if self.closed.load(Ordering::Acquire) {
+            return Err(Error::closed().in_partition(&self.name));
+        }
+        if log.released_below().is_none() && is_internal(self.name.topic()) {
+            return Err(Error::invalid_topic(
+                self.name.topic(),
+                "only the broker can delete the records of an internal topic",
+            ));
+        }
+        log.release(before)
+    }
+
+    /// Returns the group of `retention.groups` that was furthest behind at the last check.
+    pub(in crate::topic) fn slowest_group(&self) -> Option<String> {
+        self.slowest_group.lock().clone()
+    }
+
+    pub(in crate::topic) fn set_slowest_group(&self, group: &str) {
+        group.clone_into(self.slowest_group.lock().get_or_insert_default());
+    }
+
+    /// Deletes the records below the offset `before`, and returns the new log start. It takes several syncs, which
+    /// [`release`](Partition::release) leaves to the background.
     ///
     /// The result is larger than `before` if the log already started after it. The deletion is durable when the call returns.
     ///
@@ -44,8 +105,9 @@ impl Partition {
     /// partly deleted segment keeps its space until the rest of it is deleted. The file of a small active segment can stay until the
     /// next retention check.
     ///
-    /// The call marks the partition as a [spool](crate::manual::retention#a-spool), also for later processes. If retention or
-    /// `store.full.policy` then deletes one of the remaining records, the broker logs a warning and counts it. The mark is the file
+    /// The call marks the partition as a [spool](crate::manual::buffer), also for later processes. If retention or
+    /// `store.full.policy` then deletes one of the remaining records, the broker logs a warning and counts it. If groups read the
+    /// partition, their progress counts instead. The mark is the file
     /// `thalweg-spool` in the partition's directory. Delete it if the application stops deleting records. Backups do not carry it, and
     /// neither the command nor a Kafka client creates it. To track a spool from its start, call `delete_records(0)`, which deletes nothing.
     ///
@@ -60,7 +122,7 @@ impl Partition {
         self.fail_if_topic_deleted(log.check_records_can_be_deleted(before))?;
         // The share groups of a queue tell which of its records are finished.
         if !is_internal(self.name().topic()) && !log.config().get_retention_share_hold() && self.has_directory() {
-            log.mark_as_spool();
+            log.mark_as_spool(SpoolMark::DeleteRecords);
         }
         self.delete_records_once(before)
     }
@@ -132,6 +194,11 @@ impl Partition {
     pub(crate) fn record_offsets_deleted_unread(&self) {
         let log_start = self.log.as_ref().map_or(0, Log::log_start);
         self.consumer_positions.lock().record_offsets_deleted_unread(log_start);
+    }
+
+    /// Returns whether a consumer of `group` in this process has the partition assigned.
+    pub(crate) fn has_consumer_of(&self, group: &str) -> bool {
+        self.consumer_positions.lock().has_consumer_of(group)
     }
 
     /// Returns the first offset that each group with a consumer on this partition has not fetched.

@@ -145,13 +145,14 @@ fn pending_consumer_stream_notices_later_changes_to_the_consumer() {
     let broker = store.open_with(thalweg::BrokerConfig::new().offsets_topic_durability(thalweg::Durability::Os));
     broker.create_topic("t", 1, no_fsync()).unwrap();
     broker.create_topic("u", 1, no_fsync()).unwrap();
+    broker.alter_group_offsets("g", &[(TopicPartition::new("u", 0), 0.into())]).unwrap();
     send_each(&broker, ["a"]);
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
     let wakes = WakeCounter::new();
     let next = |member: &mut Consumer| ready(wakes.poll(&mut member.next())).unwrap();
     let wait = |member: &mut Consumer| assert!(wakes.poll(&mut member.next()).is_pending());
-    // This call blocks, because the first group has to create the offsets topic.
+    // This call blocks, because it stores the group's start position.
     assert_eq!(values(&block_on(member.next()).unwrap().unwrap()), [b"a"]);
     wait(&mut member);
     member.seek(&tp(0), 0).unwrap();

@@ -12,4 +12,5 @@ mod offsets_topic;
 mod read_only;
 mod reassignment;
 pub(crate) mod rebalance;
+mod restarts;
 mod timeouts;

@@ -205,8 +205,8 @@ fn first_group_join_is_safe_against_power_cuts() {
     consumer.poll(Duration::ZERO).unwrap();
     assert_eq!(consumer.assignment(), [tp(0)]);
     // The syncs: two files of the partition together, its checkpoint, their directory entries, the partition's own
-    // entry, the topic file and its entry, and the group's record.
-    assert_eq!(syncs(&disk) - before, 8);
+    // entry, the topic file and its entry, the group's record, and its start position.
+    assert_eq!(syncs(&disk) - before, 9);
     consumer.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
 
     let last = disk.operations();

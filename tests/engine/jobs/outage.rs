@@ -332,10 +332,12 @@ fn each_wait_has_its_reason() {
     assert_eq!(w.why(), None);
     let later = w.push_later("later", DAY);
     assert_eq!((w.why(), w.why_job(later)), (None, Some(WaitReason::Scheduled { until: w.now() + 86_400_000 })));
-    let ([first, second], pushed_at) = ([(); 2].map(|()| w.q.job("job").key("key").push().wait().unwrap().id), w.now());
+    let push = || (w.now(), w.q.job("job").key("key").push().wait().unwrap().id, w.now());
+    let [(before_first, first, after_first), (before_second, second, after_second)] = [push(), push()];
     w.advance(MINUTE);
     let wait = w.q.why_waiting().unwrap().unwrap();
-    assert_eq!((wait.reason, wait.runnable_since), (WaitReason::NoWorker, Some(pushed_at)));
+    assert_eq!(wait.reason, WaitReason::NoWorker);
+    assert!((before_first..=after_first).contains(&wait.runnable_since.unwrap()));
     w.q.pause().unwrap();
     assert_eq!([w.why(), w.why_job(first)], [Some(WaitReason::Paused), Some(WaitReason::Paused)]);
     w.q.resume().unwrap();
@@ -347,7 +349,8 @@ fn each_wait_has_its_reason() {
     let failed_at = w.now();
     running.end(End::RetryAfter(MINUTE, "busy".to_owned())).wait().unwrap();
     let wait = w.q.why_waiting().unwrap().unwrap();
-    assert_eq!((wait.reason, wait.runnable_since), (WaitReason::KeyBusy, Some(pushed_at)));
+    assert_eq!(wait.reason, WaitReason::KeyBusy);
+    assert!((before_second..=after_second).contains(&wait.runnable_since.unwrap()));
     w.q.cancel(second).unwrap();
     for reason in [w.why(), w.why_job(first)] {
         assert!(

@@ -39,22 +39,32 @@ fn retention_is_reported_for_each_group_that_is_behind() {
 }
 
 #[test]
-fn reset_to_the_end_reports_the_records_that_it_skips() {
-    for (policy, received) in [(AutoOffsetReset::Latest, 0), (AutoOffsetReset::Earliest, 5)] {
+fn overtaken_group_continues_at_the_log_start_with_any_reset_policy() {
+    for policy in [AutoOffsetReset::Latest, AutoOffsetReset::Earliest] {
         let w = world_with(one_day());
         send(&w.broker, 10);
         commit(&w.broker, "g", 3);
         pass(&w, 2 * DAY);
         send(&w.broker, 5);
         let mut consumer = assigned(&w.broker, ConsumerConfig::new().group_id("g").auto_offset_reset(policy));
-        let warnings = capture_warnings(|| assert_eq!(poll_twice(&mut consumer), received));
-        let mut expected = vec![entry("t/g", RetentionMs, 7)];
-        if policy == AutoOffsetReset::Latest {
-            assert_one_warning(&warnings, &["offsets 10 to 14 of t-0", "auto.offset.reset=earliest"]);
-            expected.push(entry("t/g", MissCause::AutoOffsetReset, 5));
-        }
-        assert_eq!(missed(&w.broker), expected);
+        assert_eq!(poll_twice(&mut consumer), 5);
+        assert_eq!(missed(&w.broker), [entry("t/g", RetentionMs, 7)]);
     }
+}
+
+#[test]
+fn reset_to_the_end_reports_the_records_that_it_skips() {
+    let w = world_with(one_day());
+    send(&w.broker, 10);
+    commit(&w.broker, "g", 3);
+    pass(&w, 2 * DAY);
+    send(&w.broker, 5);
+    let mut consumer =
+        assigned(&w.broker, ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Latest));
+    consumer.seek(&tp(0), 3).unwrap();
+    let warnings = capture_warnings(|| assert_eq!(poll_twice(&mut consumer), 0));
+    assert_one_warning(&warnings, &["offsets 10 to 14 of t-0", "auto.offset.reset=earliest"]);
+    assert_eq!(missed(&w.broker), [entry("t/g", RetentionMs, 7), entry("t/g", MissCause::AutoOffsetReset, 5)]);
 }
 
 #[test]
@@ -122,7 +132,8 @@ fn expired_offset_is_reported_only_if_the_group_has_unread_records() {
     commit(&w.broker, "done", 10);
     let warnings = capture_warnings(|| pass(&w, 8 * DAY));
     assert!(w.broker.group("behind").is_err() && w.broker.group("done").is_err());
-    assert_one_warning(&warnings, &["offsets 4 to 9 of t-0", "offsets.retention.minutes"]);
+    assert_one_warning(&warnings[..1], &["\"behind\", \"done\"", "have expired"]);
+    assert_one_warning(&warnings[1..], &["offsets 4 to 9 of t-0", "offsets.retention.minutes"]);
     assert_eq!(missed(&w.broker), [entry("t/behind", OffsetExpiry, 6)]);
 }
 

@@ -3,6 +3,7 @@
 mod groups;
 mod queues;
 mod spools;
+mod truth;
 
 use std::time::Duration;
 

@@ -59,10 +59,10 @@ fn fetch_does_not_mistake_corruption_for_offset_gap() {
     change(&logs[1], 80, |byte| *byte ^= 1); // corrupts the segment's first batch
     let broker = store.open();
     let partition = broker.partition(&tp(0)).unwrap();
-    let first = partition.fetch(0, &Default::default()).unwrap();
+    let first = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
     let damaged = first.next_offset();
     assert!(0 < damaged && damaged < 30, "{damaged}");
-    assert_eq!(first.decode(true).unwrap().len() as i64, damaged);
+    assert_eq!(first.len() as i64, damaged);
     let error = partition.fetch(damaged, &Default::default()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }) && error.file_pos() == Some(0), "{error}");
 }

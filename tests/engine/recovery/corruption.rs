@@ -169,7 +169,9 @@ fn check_cell(kind: DamageKind, location: DamageLocation, on_corruption: OnCorru
             );
             broker.close().unwrap();
             let again = store.open();
-            assert!(again.recovery().is_whole() && again.recovery().cut_bytes() == 0, "{cell}");
+            let report = again.recovery();
+            assert!(report.partitions.iter().all(|it| it.damage.is_none()) && report.cut_bytes() == 0, "{cell}");
+            assert_eq!(report.is_whole(), report.possible_losses.is_empty(), "{cell}");
         }
         RecoveryAction::MovedStart => {
             let start = base(&before[0].0);
@@ -188,7 +190,7 @@ fn check_cell(kind: DamageKind, location: DamageLocation, on_corruption: OnCorru
             let append_error = sent.unwrap_err();
             assert!(matches!(append_error.kind(), ErrorKind::CorruptRecord { .. }), "{cell}: {append_error}");
             if !matches!(location, DamageLocation::BelowStart) {
-                read_around(&broker, from, &before, &cell);
+                read_around(&broker, from, kind, &before, &cell);
             }
             broker.close().unwrap();
             let after: Vec<_> = segments(&store).iter().map(|log| (log.clone(), fs::read(log).unwrap())).collect();
@@ -198,11 +200,13 @@ fn check_cell(kind: DamageKind, location: DamageLocation, on_corruption: OnCorru
     }
 }
 
-/// Asserts that the offsets from `from` to the end of their segment fail with `CorruptRecord`, and that all others are
-/// readable.
-fn read_around(broker: &Broker, from: Offset, logs: &[(PathBuf, Vec<u8>)], cell: &str) {
+/// Asserts that the offsets from `from` to the end of the damage fail with `CorruptRecord`, and that all others are readable.
+fn read_around(broker: &Broker, from: Offset, kind: DamageKind, logs: &[(PathBuf, Vec<u8>)], cell: &str) {
     let partition = broker.partition(&tp(0)).unwrap();
-    let to = logs.iter().map(|(log, _)| base(log)).find(|base| *base > from).unwrap_or(COUNT);
+    let to = match kind {
+        DamageKind::Damaged => from + 1,
+        _ => logs.iter().map(|(log, _)| base(log)).find(|base| *base > from).unwrap_or(COUNT),
+    };
     for offset in partition.log_start().unwrap()..COUNT {
         let fetched = partition.fetch(offset, &Default::default()).and_then(|fetched| fetched.decode(true));
         if (from..to).contains(&offset) {
@@ -222,9 +226,9 @@ fn recovery_applies_corruption_policy_to_damage_at_log_end() {
         (DamageKind::Torn, DamageLocation::PastRecoveryPoint, [Truncated(0), Truncated(0), Truncated(0)]),
         (DamageKind::Torn, DamageLocation::BelowRecoveryPoint, [ReadOnly, Truncated(0), Truncated(1)]),
         (DamageKind::Torn, DamageLocation::ImportedEnd, [Truncated(0), Truncated(0), Truncated(0)]),
-        (DamageKind::Damaged, DamageLocation::PastRecoveryPoint, [Truncated(1), Truncated(1), Truncated(1)]),
+        (DamageKind::Damaged, DamageLocation::PastRecoveryPoint, [ReadOnly, Truncated(1), Truncated(1)]),
         (DamageKind::Damaged, DamageLocation::BelowRecoveryPoint, [ReadOnly, Truncated(0), Truncated(1)]),
-        (DamageKind::Damaged, DamageLocation::ImportedEnd, [Truncated(1), Truncated(1), Truncated(1)]),
+        (DamageKind::Damaged, DamageLocation::ImportedEnd, [ReadOnly, Truncated(1), Truncated(1)]),
         (DamageKind::Short, DamageLocation::BelowRecoveryPoint, [ReadOnly, Truncated(0), Truncated(0)]),
         (DamageKind::Short, DamageLocation::BelowStart, [ReadOnly, ReadOnly, ReadOnly]),
         (DamageKind::Torn, DamageLocation::BelowStart, [ReadOnly, ReadOnly, ReadOnly]),

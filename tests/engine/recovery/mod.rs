@@ -4,6 +4,7 @@ mod bit_flips;
 mod corrupt_segments;
 mod corruption;
 mod metadata_files;
+mod one_bad_byte;
 pub(crate) mod open;
 mod restarts;
 #[cfg(target_os = "linux")]

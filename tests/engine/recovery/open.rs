@@ -299,7 +299,7 @@ fn recovery_truncates_log_at_incomplete_middle_segment() {
 }
 
 #[test]
-fn recovery_quarantines_batch_with_corrupt_length() {
+fn recovery_keeps_the_batches_after_one_with_a_corrupt_length() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     for path in logs[1..].iter() {
@@ -309,9 +309,9 @@ fn recovery_quarantines_batch_with_corrupt_length() {
     content[8] ^= 0x40; // the first batch now seems to extend past the end of the file
     fs::write(&logs[0], &content).unwrap();
     let broker = store.open_after_kill();
-    let cut = broker.recovery().partitions[0].cut.clone().unwrap();
-    assert_eq!((cut.file_pos, cut.bytes), (0, content.len() as u64));
-    assert_eq!(fs::read(&cut.kept_in[0]).unwrap(), content, "the following batches must be quarantined too");
+    let damage = broker.recovery().partitions[0].damage.clone().unwrap();
+    assert_eq!((damage.file_pos(), damage.next_readable_offset()), (Some(0), Some(1)));
+    assert_eq!(fs::read(&logs[0]).unwrap(), content);
 }
 
 #[test]

@@ -443,6 +443,7 @@ fn recovery_does_not_trust_unsynced_data_after_reboot() {
             let after = dir.path().join(seed.to_string());
             first.cut(&Cut { at: first.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
             let broker = disk().open_broker(&after, BrokerConfig::new()).unwrap();
+            assert!(broker.recovery().partitions[0].damage.is_none(), "seed {seed}: {}", broker.recovery());
             let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
             (0..log_end(&broker)).all(|offset| {
                 let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(0));

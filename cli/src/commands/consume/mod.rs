@@ -7,11 +7,12 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use thalweg::admin::GroupOffset;
 use thalweg::fetch::Record;
-use thalweg::{Connection, IsolationLevel, Offset, ReadOnlyBroker, TopicPartition};
+use thalweg::{Connection, IsolationLevel, ReadOnlyBroker, TopicPartition};
 
 use self::cursor::{Cursor, wait_for_records};
-use super::groups::committed_offsets;
+use super::groups::stored_offsets;
 use super::topics::select_partitions;
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
@@ -218,8 +219,17 @@ impl Consume {
             notice(format!("{}; these are the records of one topic, including finished ones", part.how_to_list()));
         }
         let committed =
-            self.group.as_ref().map(|group| committed_offsets(&reader, group)).transpose()?.unwrap_or_default();
-        let mut reading = Reading { cursors: self.open_cursors(&reader, &committed)?, group, printer, stop };
+            self.group.as_ref().map(|group| stored_offsets(&reader, group)).transpose()?.unwrap_or_default();
+        let cursors = self.open_cursors(&reader, &committed)?;
+        if let Some((writer, group)) = group.filter(|_| self.follow) {
+            // Without a commit in a quiet partition, the next run would begin at its end again.
+            let is_new = |cursor: &&Cursor| committed.get(cursor.name()).is_none_or(|it| it.committed.is_none());
+            let starts = Vec::from_iter(cursors.iter().filter(is_new).map(|it| (it.name().clone(), it.offset.into())));
+            if !starts.is_empty() {
+                writer.alter_group_offsets(group, &starts)?;
+            }
+        }
+        let mut reading = Reading { cursors, group, printer, stop };
         let waits = self.follow || self.timeout_ms.is_some();
         let mut last_arrival = Instant::now();
         while 0 < reading.printer.remaining_records && !stop.is_requested() {
@@ -253,19 +263,25 @@ impl Consume {
     fn open_cursors(
         &self,
         broker: &ReadOnlyBroker,
-        committed: &HashMap<TopicPartition, Offset>,
+        committed: &HashMap<TopicPartition, GroupOffset>,
     ) -> Result<Vec<Cursor>> {
         let default = if self.follow && !self.from_beginning { Position::End } else { Position::Beginning };
         let (mut cursors, mut ends) = (Vec::new(), Vec::new());
         for name in self.topic_names() {
-            for partition in select_partitions(&broker.topic(name)?, self.partition)? {
+            let topic = broker.topic(name)?;
+            let is_awaited =
+                self.group.as_ref().is_some_and(|group| topic.config().get_retention_groups().contains(group));
+            for partition in select_partitions(&topic, self.partition)? {
                 let mut cursor = self.open_cursor(broker, &partition)?;
                 let (start, end) = (cursor.offset, cursor.partition().high_watermark()?);
-                cursor.offset = match committed.get(&partition).filter(|offset| (start..=end).contains(offset)) {
-                    Some(offset) => *offset,
+                let stored =
+                    committed.get(&partition).and_then(|it| Some((it.committed.as_ref()?.offset(), it.deleted_unread)));
+                cursor.offset = match stored.filter(|(offset, _)| *offset <= end) {
+                    Some((offset, _)) => offset.max(start),
+                    None if is_awaited => start,
                     None => cursor.resolve(self.from.unwrap_or(default))?,
                 };
-                if let Some(first) = committed.get(&partition).filter(|offset| **offset < start) {
+                if let Some((first, _)) = stored.filter(|(offset, missed)| *offset < start && 0 < *missed) {
                     let last = start - 1;
                     notice(format!(
                         "skipped offsets {first} to {last} of {partition}, which were deleted before they were read"

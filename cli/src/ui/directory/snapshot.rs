@@ -251,6 +251,13 @@ impl Snapshot {
         }
     }
 
+    /// Returns the offsets of all consumer groups, if they were read from the directory.
+    pub(in crate::ui) fn stored_offsets(&self) -> impl Iterator<Item = (&str, &thalweg::admin::GroupOffset)> {
+        self.stored_groups
+            .iter()
+            .flat_map(|(name, group)| group.offsets.iter().map(move |offset| (name.as_str(), offset)))
+    }
+
     fn read_share_groups(&mut self, reader: &ReadOnlyBroker) {
         for group in self.check(reader.describe_share_groups()).unwrap_or_default() {
             let name = group.listing.group.clone();

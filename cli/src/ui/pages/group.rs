@@ -47,7 +47,7 @@ fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members
     let levels = request.dashboard.directory.series(Subject::Group, group).levels_up_to(lag);
     html! {
         (heading(&[("Groups", Url::from_encoded_path("groups"))], group, extras))
-        (missed_records(&request.snapshot, |missed| missed.group.as_deref() == Some(group)))
+        (missed_records(&request.snapshot, |_, reader| reader == Some(group)))
         .charts.single {
             (chart::card("Lag", &lag.map_or("unknown".to_owned(), number), &levels))
             .stack { (tile("Members", number(members as u64), "")) (tile("Partitions", number(partitions as u64), "")) }

@@ -62,7 +62,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                 p.wrap { (prose(&refused.to_string())) }
             }
         }
-        (missed_records(snapshot, |_| true))
+        (missed_records(snapshot, |_, _| true))
         @if let Some(problem) = replica.and_then(|replica| replica.problem()) {
             section.notice.error { strong { "The replica needs attention" } p.wrap { (prose(&problem)) } }
         }

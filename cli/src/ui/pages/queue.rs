@@ -67,7 +67,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     };
     let body = html! {
         (heading(&[("Queues", Url::from_encoded_path("queues"))], &queue.name, extras))
-        (missed_records(&request.snapshot, |missed| QueuePart::of_topic(&missed.topic, |name| name == queue.name).is_some()))
+        (missed_records(&request.snapshot, |topic, _| QueuePart::of_topic(topic, |name| name == queue.name).is_some()))
         @if let Some(error) = &queue.error { p.notice.error.wrap { (prose(error)) } }
         (failure_notice(request, &queue).unwrap_or_else(|| wait_notice(request, &queue.name, None)))
         .charts {

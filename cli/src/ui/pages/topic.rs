@@ -44,7 +44,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     };
     let body = html! {
         (heading(&[("Topics", Url::from_encoded_path("topics"))], topic.name(), extras))
-        (missed_records(&request.snapshot, |missed| missed.topic == topic.name()))
+        (missed_records(&request.snapshot, |name, _| name == topic.name()))
         .tiles {
             (tile("Size", summary.map_or("–".to_owned(), |summary| bytes_text(summary.bytes)), ""))
             (tile("Records written", summary.map_or("–".to_owned(), |summary| number(summary.appended)), ""))

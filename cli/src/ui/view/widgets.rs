@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use maud::{Markup, Render, html};
-use thalweg::admin::MissedRecords;
 
 use super::text::{command, count_of, name, number, prose};
-use crate::misses::describe_miss;
+use crate::misses::{describe_gap, describe_miss};
 use crate::ui::directory::Snapshot;
 use crate::ui::http::{Request, Result};
 use crate::ui::urls::Url;
@@ -62,10 +61,23 @@ pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<
 }
 
 /// Lists the records that the running application has missed, as far as `is_shown` selects them.
-pub(in crate::ui) fn missed_records(snapshot: &Snapshot, is_shown: impl Fn(&MissedRecords) -> bool) -> Markup {
+pub(in crate::ui) fn missed_records(snapshot: &Snapshot, is_shown: impl Fn(&str, Option<&str>) -> bool) -> Markup {
     const ROWS_MAX: usize = 10;
-    let details = snapshot.application.iter().flat_map(|application| &application.misses.details);
-    let shown: Vec<_> = details.filter(|missed| is_shown(missed)).collect();
+    let Some(application) = &snapshot.application else {
+        let gaps = snapshot.stored_offsets().filter(|(group, offset)| is_shown(offset.partition.topic(), Some(group)));
+        let gaps: Vec<_> = gaps.filter_map(|(group, offset)| describe_gap(group, offset)).collect();
+        return html! {
+            @if !gaps.is_empty() {
+                section #missed.notice.warning {
+                    strong { "Records were deleted before a group had committed them" }
+                    ul { @for gap in gaps.iter().take(ROWS_MAX) { li.wrap { (gap) } } }
+                    @if ROWS_MAX < gaps.len() { p { "The page of each group lists the others." } }
+                }
+            }
+        };
+    };
+    let details = application.misses.details.iter();
+    let shown: Vec<_> = details.filter(|missed| is_shown(&missed.topic, missed.group.as_deref())).collect();
     let total = shown.iter().map(|missed| missed.count).sum();
     html! {
         @if !shown.is_empty() {

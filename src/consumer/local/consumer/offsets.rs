@@ -25,7 +25,9 @@ impl LocalConsumer {
                 self.check_lookup_allowed()
             })?;
         }
-        self.positions.resolve(&self.context, &self.subscription, partition)
+        let offset = self.positions.resolve(&self.context, &self.subscription, partition)?;
+        self.positions.announce_positions(&self.context);
+        Ok(offset)
     }
 
     pub(crate) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {

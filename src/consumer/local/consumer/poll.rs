@@ -143,6 +143,14 @@ impl LocalConsumer {
         if self.positions.has_unresolved_position() {
             self.resolve_positions();
         }
+        if self.positions.has_unannounced_positions() {
+            self.poll_wait.defer_steps_if_async(&self.context.engine.offload, |_| {
+                self.positions.announce_positions(&self.context);
+            });
+            if self.poll_wait.has_deferred_steps() {
+                return Ok(PollStep::Retry);
+            }
+        }
         let is_wait_over = self.fetcher.is_fetch_wait_over(self.context.now());
         let step = match self.take_records(is_wait_over) {
             Ok(records) => {

@@ -56,6 +56,27 @@ impl Positions {
         offset.ok_or_else(|| no_offset_error(vec![partition.clone()]))
     }
 
+    pub(in crate::consumer::local) fn has_unannounced_positions(&self) -> bool {
+        self.has_unannounced_positions
+    }
+
+    /// Gives the group's coordinator the first position in each newly assigned partition, so that a restart skips nothing there.
+    pub(in crate::consumer::local) fn announce_positions(&mut self, context: &ConsumerContext) {
+        let Some(group) = self.group.as_ref().filter(|_| self.has_unannounced_positions) else { return };
+        let mut positions = Vec::new();
+        self.has_unannounced_positions = false;
+        for state in self.partitions.iter_mut().filter(|state| !state.has_announced_position) {
+            match state.position().offset() {
+                Some(offset) => {
+                    state.has_announced_position = true;
+                    positions.push((Arc::clone(state.partition()), offset));
+                }
+                None => self.has_unannounced_positions = true,
+            }
+        }
+        context.engine.coordinator.commit_start_positions(group, positions);
+    }
+
     /// Resolves every unknown position. A partition that cannot be resolved does not block the others.
     pub(in crate::consumer::local) fn resolve_all(
         &mut self,

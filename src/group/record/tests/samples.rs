@@ -34,6 +34,7 @@ pub(in crate::group::record) fn committed() -> CommittedOffset {
         commit_timestamp: 1_700_000_000_000,
         expire_timestamp: None,
         topic_id: None,
+        offsets_without_records: 0,
     }
 }
 

@@ -37,6 +37,7 @@ prop_compose! {
             commit_timestamp,
             expire_timestamp,
             topic_id: topic_id.filter(|_| current),
+            offsets_without_records: if current { offset.unsigned_abs() % 3 } else { 0 },
         }
     }
 }

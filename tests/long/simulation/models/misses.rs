@@ -4,6 +4,7 @@ use thalweg::Offset;
 use thalweg::admin::{MissCause, MissedRecords};
 use thalweg::scheduler::{has_reached, reach};
 
+use super::buffers::{BUFFERS, LATE_GROUP};
 use super::faults::Faults;
 use super::logs::Logs;
 use super::topics::{CHANGING, STABLE, TOPICS};
@@ -74,10 +75,10 @@ pub(crate) fn check_reported_misses(
     for number in 0..before.starts.len() {
         let is_untracked = 0 < number || readers.committed.is_none();
         let is_only_evicted = !plan.has(Feature::Retention);
-        if readers.is_spool || is_untracked && is_only_evicted {
+        if is_untracked && (readers.is_spool || is_only_evicted) {
             least += deleted(number, 0).start();
         }
-        if plan.has(Feature::Spool) || is_untracked && plan.has(Feature::StoreLimit) {
+        if is_untracked && plan.has_any(&[Feature::Spool, Feature::StoreLimit]) {
             most += deleted(number, 0).end();
         }
     }
@@ -94,6 +95,7 @@ pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, process_st
     for missed in missed {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {
+            _ if BUFFERS.contains(&&*missed.topic) => missed.group.as_deref() == Some(LATE_GROUP),
             MissCause::PurgeOnFullDisk => {
                 plan.has(Feature::Purge) && plan.has_any(&[Feature::FullDisk, Feature::StoreLimit])
             }
