@@ -29,7 +29,8 @@ macro_rules! features {
 features! {
     OF_LOGS: Transactions Fetches Polls Groups ScheduledRecords Suspends Compaction Retention Expiry DeletedRecords DeletedTopics
         Contention Followers RepeatedBatches ExpelledMembers FencedProducers Tombstones LargeRecords AlteredTopics AddedPartitions
-        StoreLimit Auditor Spool MappedAppends Journal AutoCommits StaticMembers ShortOffsetRetention Pipeline;
+        StoreLimit Auditor Spool MappedAppends Journal AutoCommits StaticMembers ShortOffsetRetention Pipeline Releases
+        RetentionGroups;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
@@ -132,6 +133,8 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
         (CompactedQueue, Recurring), // a recurring job has no record key
         (Repairs, LostMachines),     // the replica takes a repaired directory for a diverged copy
         (Repairs, Replica),
+        (StoreLimit, Releases), // the model of the limit does not know the buffers
+        (StoreLimit, RetentionGroups),
     ];
     for (first, second) in conflicts {
         if features.contains(&first) && features.contains(&second) {

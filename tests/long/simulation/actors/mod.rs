@@ -2,6 +2,7 @@
 
 mod auditor;
 pub(crate) mod batches;
+mod buffers;
 mod consumers;
 pub(crate) mod faults;
 mod inspector;
@@ -70,6 +71,7 @@ impl<'a> Actors<'a> {
             }
             actors.audit_logs();
             actors.audit_copies();
+            actors.audit_buffers();
             actors.repeat_batch_of_earlier_process();
             actors.producer = actors.open_producer(&[]);
         }
@@ -96,6 +98,7 @@ impl<'a> Actors<'a> {
             (0..if is_used { 1 + below(count_max) } else { 0 }).map(|number| spawn(number).unwrap()).collect()
         };
         let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
+        let has_buffers = plan.has_any(&[Feature::Releases, Feature::RetentionGroups]);
         if has_queue && self.has_store_limit() {
             // The calls since the open can have taken seconds, in which no inspector has watched the store.
             self.process.models().jobs.on_full_store(self.process.now());
@@ -111,6 +114,10 @@ impl<'a> Actors<'a> {
             spawn("fetcher", 3, plan.has(Feature::Fetches), Self::fetch),
             spawn("poller", 2, plan.has(Feature::Polls), Self::poll_and_seek),
             spawn("follower", 1, plan.has(Feature::Followers), Self::follow),
+            spawn("buffer-writer", 1, has_buffers, Self::append_to_buffers),
+            spawn("syncer", 2, has_buffers, Self::sync_buffers),
+            spawn("releaser", 1, plan.has(Feature::Releases), Self::release_buffer),
+            spawn("named-group", 2, plan.has(Feature::RetentionGroups), Self::consume_buffer),
             spawn("scheduler", 2, can_send && plan.has(Feature::ScheduledRecords), Self::schedule),
             spawn("watcher", 1, plan.has(Feature::ScheduledRecords), Self::watch_deliveries),
             spawn("pusher", 3, has_queue, Self::push_and_ask),
@@ -176,6 +183,7 @@ impl<'a> Actors<'a> {
             self.audit_logs();
             self.settle_group();
             self.settle_copies();
+            self.settle_buffers();
             self.settle_schedule();
         }
         if self.queue.is_some() {

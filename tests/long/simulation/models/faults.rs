@@ -11,6 +11,7 @@ use std::time::Duration;
 use thalweg::simulation::{OperationKind, SyncPoint};
 use thalweg::{Error, ErrorKind};
 
+use super::buffers::BUFFERS;
 use super::topics::{COPIES, Place, SCHEDULE_TARGET, TOPICS};
 use crate::history::Moment;
 use crate::process::lock;
@@ -58,6 +59,8 @@ pub(crate) enum Need {
     Queue,
     /// The log in which a queue counts its deliveries.
     Deliveries,
+    /// The two buffers, and the offsets of their groups.
+    Buffers,
     Everything,
 }
 
@@ -125,7 +128,8 @@ impl Need {
             }
             Need::Schedule => topic == TOPICS[SCHEDULE_TARGET] || topic == "__schedule" || has_offsets,
             Need::Deliveries => topic == "__share_group_state",
-            _ => !TOPICS.contains(&topic) && topic != "__transaction_state",
+            Need::Buffers => BUFFERS.contains(&topic) || has_offsets,
+            _ => !TOPICS.contains(&topic) && !BUFFERS.contains(&topic) && topic != "__transaction_state",
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The models share no code with the engine. Calls that overlap may take effect in either order, and a call that failed or was
 //! interrupted may or may not have taken effect. So each model keeps apart what is certain and what is possible.
 
+pub(crate) mod buffers;
 pub(crate) mod clock;
 pub(crate) mod faults;
 pub(crate) mod fetches;
@@ -89,6 +90,7 @@ pub(crate) struct Models {
     pub(crate) schedule: schedule::Schedule,
     pub(crate) jobs: jobs::Jobs,
     pub(crate) replica: replica::Replica,
+    pub(crate) buffers: [buffers::Buffer; 2],
 }
 
 impl Models {
@@ -101,6 +103,7 @@ impl Models {
             schedule: schedule::Schedule::new(environment),
             jobs: jobs::Jobs::new(environment),
             replica: replica::Replica::new(environment),
+            buffers: [buffers::RELEASED, buffers::AWAITED].map(|buffer| buffers::Buffer::new(environment, buffer)),
         }
     }
 
@@ -124,5 +127,6 @@ impl Models {
         self.schedule.restart(restart);
         self.jobs.restart(restart);
         self.replica.restart(restart);
+        self.buffers.iter_mut().for_each(|buffer| buffer.restart(restart));
     }
 }
