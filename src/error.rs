@@ -212,6 +212,7 @@ impl Error {
     /// Returns the offset at which a reader can continue after a [`CorruptRecord`](ErrorKind::CorruptRecord) from a local fetch or poll.
     ///
     /// The offsets in between are unreadable. They are those of one batch, unless the damage also hides the start of the next one.
+    /// At `read_committed`, the error also concerns each batch of a transaction whose marker is unreadable.
     /// The result is `None` for other errors, and if the end of the damage is unknown.
     ///
     /// ```

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use serde_json::{Value, json};
-use thalweg::Connection;
 use thalweg::admin::{GroupOffset, MissedRecords};
+use thalweg::{Connection, OffsetAndMetadata};
 
 use crate::numbers::MetricsSnapshot;
 use crate::units::{pluralize, time_text};
@@ -53,9 +53,10 @@ pub(crate) fn describe_miss(missed: &MissedRecords) -> String {
 
 /// Describes the deleted records between a group's committed offset and the log start, if there are any.
 pub(crate) fn describe_gap(group: &str, offset: &GroupOffset) -> Option<String> {
-    let (committed, start) = (offset.committed.as_ref()?.offset(), offset.start?);
-    (0 < offset.deleted_unread && committed < start).then(|| {
-        let (records, last) = (pluralize(offset.deleted_unread, "record"), start - 1);
-        format!("group {group:?} has missed {records} of {}: offsets {committed} to {last} were deleted before it had committed them", offset.partition)
+    let (committed, start) = (offset.committed.as_ref().map(OffsetAndMetadata::offset), offset.start?);
+    (0 < offset.deleted_unread && committed < Some(start)).then(|| {
+        let (records, partition, last) = (pluralize(offset.deleted_unread, "record"), &offset.partition, start - 1);
+        let first = committed.map_or("up".to_owned(), |offset| offset.to_string());
+        format!("group {group:?} has missed {records} of {partition}: offsets {first} to {last} were deleted before it had committed them")
     })
 }

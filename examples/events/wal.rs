@@ -29,7 +29,7 @@ fn store_checkpoint(directory: &Path, next: Offset, sum: i64) -> io::Result<()> 
 fn run(directory: &Path, commits: u32) -> Result<()> {
     let broker = Broker::open(directory.join("wal"))?;
     if !broker.recovery().is_whole() {
-        return Err(broker.recovery().to_string().into());
+        eprintln!("{}", broker.recovery());
     }
     // The default retention would delete changes that no checkpoint covers.
     broker.create_topic_if_missing("wal", 1, TopicConfig::new().retention(None).durability(Durability::Os))?;

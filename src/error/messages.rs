@@ -208,8 +208,8 @@ impl fmt::Display for ErrorKind {
             ErrorKind::StoreFull { used, limit } => {
                 write!(
                     f,
-                    "the store is full: {used} of the {limit} bytes of store.max.bytes are used; delete \
-                     records, send tombstones, finish or purge jobs, discard dead letters, shorten the retention of \
+                    "the store is full: {used} of the {limit} bytes of store.max.bytes are used; delete, \
+                     release or commit records, send tombstones, finish or purge jobs, discard dead letters, shorten the retention of \
                      records or results, or raise the limit, and try again"
                 )
             }

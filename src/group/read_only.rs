@@ -1,5 +1,6 @@
 //! Read-only access to the groups of a directory that another process has open, by replaying `__consumer_offsets`.
 
+use super::GroupOffset;
 use super::coordinator::administration::{
     LazyTopicNames, SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, listing,
 };
@@ -108,9 +109,27 @@ impl<'p> GroupsSnapshot<'p> {
     /// Adds the records between each committed offset and the log start.
     fn with_deleted_unread(&self, mut description: GroupDescription) -> GroupDescription {
         let group = self.machine.group(&description.listing.group).filter(|_| !description.listing.is_internal());
+        let Some(group) = group else { return description };
         for offset in description.offsets.iter_mut().filter(|offset| offset.committed.is_some()) {
-            let stored = group.and_then(|group| group.offsets.get(&offset.partition));
+            let stored = group.offsets.get(&offset.partition);
             offset.deleted_unread = stored.zip(offset.start).map_or(0, |(stored, start)| stored.missed_below(start));
+        }
+        for (partition, stored) in
+            group.offsets.iter().filter(|(key, it)| it.is_start_position() && group.has_progress_in(key))
+        {
+            let mut gap = GroupOffset {
+                partition: partition.clone(),
+                committed: None,
+                deleted_unread: 0,
+                start: None,
+                end: None,
+            };
+            fill_log_start_and_end_offsets(&mut gap, self.layout.open_read_only(partition));
+            gap.deleted_unread = gap.start.map_or(0, |start| stored.missed_below(start));
+            if 0 < gap.deleted_unread {
+                description.offsets.retain(|offset| offset.partition != *partition);
+                description.offsets.insert(description.offsets.partition_point(|it| it.partition < *partition), gap);
+            }
         }
         description
     }

@@ -55,6 +55,13 @@ impl<'a> Background<'a> {
         let topics = &self.0.engine().topics;
         topics.delete_released_records();
         topics.run_maintenance();
+        self.tick_journal();
+    }
+
+    /// Runs only the journal's part of a [tick](Background::tick), which a broker with threads runs once a second.
+    #[doc(hidden)]
+    pub fn tick_journal(self) {
+        let topics = &self.0.engine().topics;
         topics.flusher().journal.tick();
         topics.flusher().maintain_journal();
     }

@@ -76,9 +76,9 @@ pub(crate) use topic::{Topic, unknown_partition_error};
 #[cfg(feature = "server")]
 pub(crate) use topic_map::TopicTotals;
 pub(crate) use topic_name::{
-    GROUP_CONFIGS_TOPIC, JOBS_TOPIC, MIRROR_PREFIX, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
-    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config, is_engine_group, is_internal,
-    is_kafka_internal_topic,
+    GROUP_CONFIGS_TOPIC, JOBS_TOPIC, MIRROR_PREFIX, OFFSETS_TOPIC, PSEUDO_TOPIC_FOR_STORED_PATTERN,
+    SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
+    imported_topic_config, is_engine_group, is_internal, is_kafka_internal_topic,
 };
 pub use topics::MAX_PARTITIONS;
 pub(crate) use topics::Topics;

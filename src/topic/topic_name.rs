@@ -36,6 +36,10 @@ pub(crate) const SCHEDULE_PARTITIONS: i32 = 256;
 /// The name prefix of the groups and topics that mirrors create for themselves.
 pub(crate) const MIRROR_PREFIX: &str = "thalweg-mirror-";
 
+/// A placeholder topic name, which never exists. The mirror stores its topic pattern as the metadata of an offset
+/// commit for this name. That commit keeps the mirror's group alive even if all mirrored topics are deleted.
+pub(crate) const PSEUDO_TOPIC_FOR_STORED_PATTERN: &str = "__mirror_pattern";
+
 /// Returns whether the engine itself stores progress in the offsets of this group. The schedule's group has the name of its topic.
 pub(crate) fn is_engine_group(group: &str) -> bool {
     group == SCHEDULE_TOPIC || group.starts_with(MIRROR_PREFIX)

@@ -20,3 +20,8 @@ mod search_size;
 fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
+
+/// Returns whether recovery has found no corruption. Unlike `is_whole`, it accepts that a power cut leaves intact batches after a torn one.
+fn is_usable(report: &thalweg::RecoveryReport) -> bool {
+    !report.is_journal_damaged && report.failed.is_empty() && report.partitions.iter().all(|it| it.damage.is_none())
+}

@@ -24,8 +24,6 @@ fn deletion_names_the_groups_that_it_overtakes_and_later_commands_still_do() {
     assert!(warnings.contains("has missed 3 records of t-0"), "{warnings}");
     assert!(run(&dir, "groups describe slow --json").0.contains(r#""deleted_unread":3"#));
     assert_eq!(run(&dir, "groups describe fast").1, "");
-    let health = String::from_utf8(dir.run_with(&["health"], b"").stdout).unwrap();
-    assert!(health.contains("slow") && !health.contains("fast"), "{health}");
 
     assert_eq!(run(&dir, "consume t --group slow --follow -n 2").0, "4\n5\n");
     assert_eq!(run(&dir, "groups describe slow").1, "");

@@ -273,14 +273,15 @@ impl TransactionReplay {
     }
 
     /// Works out which transaction marker the corrupt `bytes` used to be. It encodes candidate commit and abort markers
-    /// for every open transaction. It returns the first candidate that matches `bytes` either in the checksum field or
-    /// in all the bytes that the checksum covers.
+    /// for every open transaction. It returns the candidate that matches `bytes` in the checksum field, or else
+    /// in all the bytes that the checksum covers. Those come second, because one wrong bit turns an abort into a commit.
     fn recover_marker(
         &self,
         offset: Offset,
         header: &BatchHeader,
         bytes: &[u8; MARKER_LEN],
     ) -> io::Result<Option<RestoredMarker>> {
+        let mut with_same_content = None;
         for ProducerIdAndEpoch { id, epoch } in
             self.ongoing_by_producer_id.values().map(|open| open.latest_batch.producer)
         {
@@ -295,15 +296,17 @@ impl TransactionReplay {
                             unknown_outcome_first_offset: None,
                         };
                         let candidate = marker.to_batch(BatchFields::default())?;
-                        let parts = [CRC_POS..CRC_COVERAGE_START, CRC_COVERAGE_START..MARKER_LEN];
-                        if parts.into_iter().any(|part| candidate.get(part.clone()) == bytes.get(part)) {
+                        let matches = |part: std::ops::Range<usize>| candidate.get(part.clone()) == bytes.get(part);
+                        if matches(CRC_POS..CRC_COVERAGE_START) {
                             return Ok(Some(marker));
                         }
+                        with_same_content =
+                            with_same_content.or(matches(CRC_COVERAGE_START..MARKER_LEN).then_some(marker));
                     }
                 }
             }
         }
-        Ok(None)
+        Ok(with_same_content)
     }
 
     /// Returns whether the transaction `open` may have had its commit or abort marker in the unreadable range `hole`,

@@ -22,6 +22,7 @@ impl GroupNames {
         let is_name = |name: &String| {
             !name.is_empty()
                 && name.trim() == name
+                && !name.starts_with('[') // Kafka's tools put lists in brackets
                 && !name.contains(|letter: char| letter == ',' || letter.is_control())
         };
         self.0.iter().all(is_name) && self.to_text().is_none_or(|text| text.len() <= MAX_VALUE_BYTES)

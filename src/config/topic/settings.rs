@@ -323,7 +323,7 @@ settings! {
         /// let config = TopicConfig::new().retention_groups(&["uplink", "archive"]);
         /// assert_eq!(config.get_retention_groups(), ["archive", "uplink"]);
         /// ```
-        "retention.groups" in "at most 32767 bytes of group names, without commas, control characters or outer spaces"
+        "retention.groups" in "at most 32767 bytes of group names, without commas, control characters, outer spaces or a leading bracket"
             if GroupNames::is_valid;
         retention_groups: GroupNames = GroupNames::default();
         fn retention_groups(groups: &[&str]) = GroupNames::new(groups.iter().copied());
@@ -442,7 +442,8 @@ settings! {
         /// corruption. Consumers may then find different records at offsets that they have already read.
         ///
         /// `skip` suits an unattended device. It drops only the corrupt batches, and records them as a possible loss. An open reads only
-        /// the newest part of a log, so a reader must still [pass older damage](crate::Error::next_readable_offset).
+        /// the newest part of a log. A consumer passes older damage, and records it too. A fetch returns an error with the
+        /// [next readable offset](crate::Error::next_readable_offset).
         ///
         /// ```
         /// # use thalweg::{OnCorruption, TopicConfig};

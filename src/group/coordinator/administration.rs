@@ -173,10 +173,12 @@ pub(in crate::group) fn describe(name: &str, group: &Group, names: &LazyTopicNam
     members.shared_sort_by(|a, b| a.member_id.cmp(&b.member_id));
     members.iter_mut().for_each(|member| member.assignment.shared_sort());
     let assigned = members.iter().flat_map(|member| &member.assignment);
-    let has_progress = group.has_progress();
-    let partitions: SortedSet<_> = group.offsets.keys().filter(|_| has_progress).chain(assigned).cloned().collect();
+    let is_listed = |partition: &&TopicPartition| {
+        !group.has_start_position_in(partition) || group.records_deleted_before_consumed.contains_key(*partition)
+    };
+    let partitions: SortedSet<_> = group.offsets.keys().filter(is_listed).chain(assigned).cloned().collect();
     let offset = |partition: TopicPartition| GroupOffset {
-        committed: group.committed(&partition).filter(|_| has_progress),
+        committed: group.committed(&partition).filter(|_| !group.has_start_position_in(&partition)),
         deleted_unread: group.records_deleted_before_consumed.get(&partition).copied().unwrap_or(0),
         partition,
         start: None,

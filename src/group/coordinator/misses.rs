@@ -19,7 +19,7 @@ pub(super) struct ExpiringCommit {
     group: String,
     partition: TopicPartition,
     committed: OffsetAndMetadata,
-    /// See `Group::has_progress`.
+    /// See `Group::has_progress_in`.
     has_progress: bool,
 }
 
@@ -95,14 +95,15 @@ impl GroupCoordinator {
     pub(crate) fn report_offsets_below_log_start(&self, is_for_tool: bool) {
         let mut state = self.state();
         for name in state.machine.group_names().iter().filter(|name| !is_engine_group(name)) {
-            let Some(group) = state.machine.group(name).filter(|group| group.has_progress()) else { continue };
-            let mut gaps = Vec::from_iter(group.offsets.keys().filter_map(|key| {
-                let partition = self.topics.partition(key).ok()?;
-                let (committed, start) = (group.offset_in(&partition)?, partition.log().ok()?.log_start());
-                let missed = DeletedRecords::all(committed.offset..start, MissCause::Unknown);
-                (committed.offset < start)
-                    .then(|| (partition, DeletedRecords { count: committed.missed_below(start), ..missed }))
-            }));
+            let Some(group) = state.machine.group(name) else { continue };
+            let mut gaps =
+                Vec::from_iter(group.offsets.keys().filter(|key| group.has_progress_in(key)).filter_map(|key| {
+                    let partition = self.topics.partition(key).ok()?;
+                    let (committed, start) = (group.offset_in(&partition)?, partition.log().ok()?.log_start());
+                    let missed = DeletedRecords::all(committed.offset..start, MissCause::Unknown);
+                    (committed.offset < start)
+                        .then(|| (partition, DeletedRecords { count: committed.missed_below(start), ..missed }))
+                }));
             gaps.shared_sort_by(|(a, _), (b, _)| a.name().cmp(b.name()));
             for (partition, missed) in gaps {
                 state.machine.add_deleted_unread(name, partition.name(), missed.count);
@@ -152,7 +153,8 @@ impl CoordinatorState {
             let (group, partition) = tombstone.group_and_partition_of_commit()?;
             let known = self.machine.group(group)?;
             let committed = known.committed(&partition)?;
-            Some(ExpiringCommit { group: group.to_owned(), partition, committed, has_progress: known.has_progress() })
+            let has_progress = known.has_progress_in(&partition);
+            Some(ExpiringCommit { group: group.to_owned(), partition, committed, has_progress })
         };
         tombstones.iter().filter_map(commit_of).collect()
     }

@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::group::GroupDescription;
 use crate::sync::Arc;
 pub(super) use crate::topic::MIRROR_PREFIX;
-use crate::topic::{ConsumerReadPosition, FetchOptions, Partition};
+use crate::topic::{ConsumerReadPosition, FetchOptions, PSEUDO_TOPIC_FOR_STORED_PATTERN, Partition};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// Interval at which unchanged positions are committed again, so that the group's offsets do not expire.
@@ -25,10 +25,6 @@ const RECOMMIT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum length in bytes of a committed topic pattern. A longer pattern is committed as `.*`.
 const MAX_PATTERN_BYTES: usize = 1000;
-
-/// A placeholder topic name, which never exists. The mirror stores its topic pattern as the metadata of an offset
-/// commit for this name. That commit keeps the mirror's group alive even if all mirrored topics are deleted.
-const PSEUDO_TOPIC_FOR_STORED_PATTERN: &str = "__mirror_pattern";
 
 /// The offset commit metadata that marks a mirror's position as only assumed (the log start), and not confirmed by the
 /// cluster.

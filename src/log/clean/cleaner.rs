@@ -180,7 +180,6 @@ impl<'a> Cleaner<'a> {
                 }
             }
         }
-        log.aborted_transactions.on_compacted(scanned_below);
         self.checkpoint_cleaner_offset(scanned_below)?;
         let compacted_at = if first_dirty < scanned_below { now } else { progress.compacted_at.min(now) };
         CompactionProgress { compacted_at, tombstones_expire_at: filter.tombstones_expire_at(), unfinished_run: None }

@@ -231,7 +231,6 @@ impl FinishedJobRemoval<'_> {
         }
         for rewrite in transactional {
             self.rewrite(&rewrite.segment_group, &mut filter)?;
-            log.aborted_transactions.on_compacted(rewrite.segment_group.next_segment_base_offset);
         }
         Ok(())
     }

@@ -608,7 +608,7 @@ impl Log {
     pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
         let is_plain = !self.is_written_by_other_process()
             && self.open_transactions.has_no_transactional_batch_from(fetched.offset());
-        if is_plain || !(self.aborted_transactions.is_scan_started() || fetched.has_transaction()) {
+        if is_plain || !fetched.has_transaction() {
             return Ok(Some(fetched));
         }
         self.aborted_transactions.attach_uncommitted_transactions(self, fetched, view)

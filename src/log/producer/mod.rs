@@ -7,6 +7,7 @@
 //! | [`snapshot`] | the format of `<offset>.snapshot` |
 //! | [`ongoing_txns`] | the open transactions, which determine the last stable offset |
 //! | [`aborted_txns`] | the aborted transactions, which `read_committed` skips |
+//! | [`txn_scan`], [`txn_tracker`] | the scans of batch headers that find them, and their owner |
 //! | [`txn_index`] | `<base>.txnindex`, which is written only for Kafka brokers |
 //!
 //! # Invariants
@@ -27,3 +28,5 @@ pub(super) mod ongoing_txns;
 pub(super) mod snapshot;
 pub(super) mod state;
 pub(super) mod txn_index;
+mod txn_scan;
+pub(super) mod txn_tracker;

@@ -101,6 +101,13 @@ impl LossRecorder<'_> {
             self.reserve.retry_io_releasing_space(|| append_loss_line(self.disk, self.dir, LOSSES_FILE, &line));
         appended.context("record a possible loss", &path)
     }
+
+    /// Like [`record`](Self::record), unless this loss is already on record. Every reader of a corrupt batch finds it again.
+    pub(crate) fn record_once(&self, file: &Path, what: &str) -> Result<()> {
+        let known = crate::sys::read_up_to(self.disk, &self.dir.join(LOSSES_FILE), u64::MAX).unwrap_or_default();
+        let line = format!("{}\t{what}\n", file.strip_prefix(self.dir).unwrap_or(file).to_string_lossy());
+        if String::from_utf8_lossy(&known).contains(&line) { Ok(()) } else { self.record(file, what) }
+    }
 }
 
 /// Durably appends a line to the file `name` in `dir`, which it creates if necessary.

@@ -9,7 +9,7 @@ use super::device_cache::{DeviceCheck, UnverifiedFile};
 use super::preallocated_tail::is_batch_boundary;
 use super::recover::{LastShutdown, LogRecovery};
 use super::shared_syncs::RECOVERY_SYNC_POINTS;
-use super::torn_write::is_explained_by_power_cut;
+use super::torn_write::DamageOrigin;
 use crate::error::Result;
 use crate::segment::{
     Damage, Indexer, Indexes, ScanResult, SegmentContext, SegmentEnd, batch_after_corrupt_batch,
@@ -92,7 +92,7 @@ impl LogRecovery<'_> {
         let Some(next) = next else { return Ok(None) };
         let location = self.classifier().locate_damage(start.offset, true);
         if DamageClassifier::is_truncated_on_open(DamageKind::Damaged, location)
-            && is_explained_by_power_cut(file, start).map_err(read_error)?
+            && self.origin_of_invalid_batch(file, start).map_err(read_error)? != DamageOrigin::Corruption
         {
             return Ok(None);
         }

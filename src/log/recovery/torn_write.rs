@@ -3,12 +3,22 @@
 use std::io;
 use std::ops::{ControlFlow, Range};
 
-use crate::record::{BatchHeader, HEADER_LEN, Malformed};
+use crate::collections::SharedSort;
+use crate::record::{BatchHeader, HEADER_LEN, Malformed, crc32c_append};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, has_valid_batch_after_damage, scan_until};
-use crate::sys::{DiskFile, SECTOR_BYTES};
+use crate::sys::{DiskFile, SECTOR_BYTES, read_into};
 use crate::types::FilePos;
 
 const SECTOR_LEN: usize = SECTOR_BYTES as usize;
+
+/// What has made a batch invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DamageOrigin {
+    TornWrite,
+    /// It looks like corruption, but a power cut can imitate that.
+    Unknown,
+    Corruption,
+}
 
 /// Returns whether `len` bytes at `position` of a file lie in one sector, so that a crash leaves all of them or none.
 pub(in crate::log) fn is_within_one_sector(position: usize, len: usize) -> bool {
@@ -86,6 +96,69 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         && !has_valid_batch_after_damage(file, range, start.offset, start.offset.saturating_add(1))?)
 }
 
+/// Returns whether a large invalid batch at `start` has a sector that may be unwritten. Its checksum can resemble one wrong byte by chance.
+pub(super) fn has_suspicious_sector(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
+    let first = u64::from(start.file_pos);
+    let size = declared_batch_size(file, first)?.unwrap_or(0);
+    let mut buffer = [0; SECTOR_LEN];
+    for pos in (first.next_multiple_of(SECTOR_BYTES)..(first + size).min(file.len()?)).step_by(SECTOR_LEN) {
+        let read = file.read_at(&mut buffer, pos)?;
+        if is_blank(&buffer[..read]) || RELIABLY_LOCATED_BATCH_BYTES < size && is_noise(&buffer[..read]) {
+            return is_checksum_wrong(file, start);
+        }
+    }
+    Ok(false)
+}
+
+fn is_checksum_wrong(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
+    let range = start.file_pos..FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let found = scan_until(file, range, ExpectedOffsets::new(start.offset, 0), &mut |_, _| ControlFlow::Break(()))?;
+    Ok(matches!(found.damage, Some(Damage::Malformed(Malformed::BadCrc { .. }))))
+}
+
+/// The largest batch in which [`has_one_wrong_byte`] looks for one.
+const SEARCHED_BATCH_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns whether the invalid batch at `start` would be intact with another value of one byte, which is not zero. An interrupted write
+/// leaves only zeros in place of its bytes, so this batch was once complete.
+pub(super) fn has_one_wrong_byte(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
+    const SIZE_FIELD: Range<usize> = 8..12;
+    const CRC_FIELD: Range<usize> = 17..21;
+    let (first, mut bytes) = (u64::from(start.file_pos), Vec::new());
+    let Some(size) = declared_batch_size(file, first)? else { return Ok(false) };
+    read_into(file, first, file.len()?.saturating_sub(first).min(SEARCHED_BATCH_BYTES_MAX) as usize, &mut bytes)?;
+    let Some(header) = BatchHeader::from_prefix_unchecked(&bytes).filter(|it| it.crc() != 0) else { return Ok(false) };
+    let differs_in_one_byte = |found: &[u8], right: &[u8]| {
+        let mut wrong = found.iter().zip(right).filter(|(found, right)| found != right);
+        wrong.next().is_some_and(|(found, _)| *found != 0) && wrong.next().is_none()
+    };
+    if let Some(records) = bytes.get(HEADER_LEN..size as usize) {
+        let crc = crc32c_append(header.crc_of_header(), records);
+        if crc == header.crc() {
+            return Ok(differs_in_one_byte(&bytes[..8], &start.offset.to_be_bytes()) || ![0, 2].contains(&bytes[16]));
+        }
+        let located = locate_single_wrong_byte(crc ^ header.crc(), CRC_FIELD.end as u64..size);
+        let located = located.filter(|(_, bits)| bits.is_power_of_two() || size <= RELIABLY_LOCATED_BATCH_BYTES);
+        if located.is_some_and(|(pos, _)| bytes[pos as usize] != 0)
+            || differs_in_one_byte(&bytes[CRC_FIELD], &crc.to_be_bytes())
+        {
+            return Ok(true);
+        }
+    }
+    let mut sizes =
+        Vec::from_iter(SIZE_FIELD.flat_map(|pos| (0..=u8::MAX).map(move |byte| (pos, byte))).map(|(pos, byte)| {
+            let mut field = [bytes[8], bytes[9], bytes[10], bytes[11]];
+            field[pos - SIZE_FIELD.start] = byte;
+            SIZE_FIELD.end + u32::from_be_bytes(field) as usize
+        }));
+    sizes.shared_sort();
+    let (mut end, mut crc) = (HEADER_LEN, header.crc_of_header());
+    Ok(sizes.into_iter().filter(|size| (HEADER_LEN..=bytes.len()).contains(size)).any(|size| {
+        crc = crc32c_append(crc, &bytes[std::mem::replace(&mut end, size)..size]);
+        crc == header.crc()
+    }))
+}
+
 fn is_blank_range(file: &dyn DiskFile, range: Range<u64>) -> io::Result<bool> {
     let mut buffer = [0; SECTOR_LEN];
     for pos in range.clone().step_by(SECTOR_LEN) {
@@ -139,7 +212,6 @@ fn rewind_by_one_byte(difference: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::crc32c_append;
 
     #[test]
     fn checksum_shows_whether_only_the_last_bytes_are_wrong() {

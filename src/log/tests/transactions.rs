@@ -435,7 +435,11 @@ fn transaction_with_unreadable_marker_has_unknown_outcome() {
             assert_eq!(offsets(&script.fetch(0, 1 << 20).decode(true).unwrap()), [0, 2, 3]);
         }
         if at == 69 {
-            assert_unknown(&script, 6); // its marker is intact, but the scan skips the rest of the segment
+            assert_eq!(
+                offsets(&script.fetch(5, 1 << 20).decode(true).unwrap()),
+                [5, 14],
+                "only one batch is unreadable"
+            );
         }
         // Outcomes are known again in the next segment, and non-transactional records are never in doubt.
         assert_eq!(offsets(&script.fetch(3, 80).decode(true).unwrap()), [3]);

@@ -93,7 +93,7 @@ pub(crate) trait QueueSpace: Send + Sync {
 /// The layer that knows what consumer groups have committed. The caller must hold no lock.
 pub(crate) trait GroupProgress: Send + Sync {
     /// Returns the groups of `retention.groups` and the mirrors of `partition`, each with the first offset that it still needs.
-    fn holders_of(&self, partition: &Partition) -> Vec<(String, Offset)>;
+    fn holders_of(&self, partition: &Partition) -> Result<Vec<(String, Offset)>>;
 
     /// Makes the commits of `group` survive a power cut.
     fn sync_commits(&self, group: &str) -> Result<()>;

@@ -57,14 +57,16 @@ fn delete_released(
         }
     }
     let Some(groups) = groups else { return Ok(freed_bytes) };
-    let holders = groups.holders_of(partition);
+    let holders = groups.holders_of(partition)?;
     let Some((slowest, held_from)) = holders.iter().min_by_key(|(_, offset)| *offset) else { return Ok(freed_bytes) };
     partition.set_slowest_group(slowest);
     let before = log.high_watermark().min(*held_from);
     if is_due(before) {
         // A power cut must not take back a commit whose records are gone.
         holders.iter().try_for_each(|(group, _)| groups.sync_commits(group))?;
-        freed_bytes += log.delete_released(before, MissCause::RetentionGroups, now)?;
+        // A reset or a new name can have been acknowledged during the syncs.
+        let held_from = groups.holders_of(partition)?.into_iter().map(|(_, offset)| offset).min();
+        freed_bytes += log.delete_released(before.min(held_from.unwrap_or(0)), MissCause::RetentionGroups, now)?;
     }
     Ok(freed_bytes)
 }

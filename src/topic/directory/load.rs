@@ -436,7 +436,7 @@ impl<'a> TopicLoader<'a> {
             );
             true // it may have done some of its steps
         });
-        let exit = if self.previous_exit == LastShutdown::Kill { LastShutdown::Kill } else { LastShutdown::Crash };
+        let exit = if self.previous_exit == LastShutdown::Close { LastShutdown::Crash } else { self.previous_exit };
         let (losses, mut syncs) = (Some(self.layout.loss_recorder()), SharedSyncs::default());
         let (log, mut recovery) = Log::open_with_fallback_checkpoint(context, exit, losses, &mut syncs, &mut || None)?;
         if let Some(first) = first {

@@ -7,9 +7,10 @@ use std::ops::Range;
 
 use super::Partition;
 use crate::collections::{HashMap, SharedSort};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DeletedRecords, SpoolMark};
 use crate::topic::missed_records::{Miss, MissReporter};
-use crate::types::{MissCause, Offset};
+use crate::types::{MissCause, Offset, OnCorruption};
 
 /// The number of readers, and of ranges for each, whose reported offsets are remembered. Beyond that, one can be counted again.
 const READERS_MAX: usize = 1000;
@@ -98,6 +99,26 @@ impl Partition {
         if let Some((offsets, count)) = self.opened_log().and_then(|log| log.records_within(offsets)) {
             self.miss_reporter.count(Miss { count, ..Miss::new(&self.name, group, offsets, cause) });
         }
+    }
+
+    /// Records the loss of the corrupt batch that `error` names, and returns the offset after it. Returns the error instead if it is of
+    /// another kind, or unless the topic has `on.corruption=skip`.
+    pub(crate) fn record_skipped_corruption(&self, group: Option<&str>, error: Error) -> Result<Offset> {
+        let skips = self.log().is_ok_and(|log| log.config().get_on_corruption() == OnCorruption::Skip);
+        let (&ErrorKind::CorruptRecord { offset, .. }, Some(next), true) =
+            (error.kind(), error.next_readable_offset(), skips)
+        else {
+            return Err(error);
+        };
+        self.miss_reporter
+            .report(Miss { error: Some(&error), ..Miss::new(&self.name, group, offset..next, MissCause::Corruption) });
+        if let Some((topics, file)) = self.flusher.reclaimer.topics().zip(error.file()) {
+            let what =
+                format!("on.corruption=skip has made a consumer pass the corrupt offsets {offset} to {}", next - 1);
+            // On a full disk, the reader must still continue, and the warning has to suffice.
+            let _ = topics.layout().loss_recorder().record_once(file, &what);
+        }
+        Ok(next)
     }
 
     /// Reports that a reader continues at the end of `skipped`, because its position at the start of them is no longer valid.

@@ -150,3 +150,16 @@ fn connection_sets_and_clears_the_groups() {
         assert_eq!(*broker.topic("t").unwrap().config(), config);
     }
 }
+
+#[test]
+fn commit_beyond_the_end_gives_up_no_record() {
+    let w = world_with(waiting_for(&["a"]));
+    commit(&w.broker, "a", 1000);
+    append(&w.broker, 20);
+    assert_eq!(start_after_maintenance(&w.broker), 0);
+}
+
+#[test]
+fn list_in_brackets_is_refused() {
+    assert!(TopicConfig::from_properties([("retention.groups", "[a,b]")]).is_err());
+}

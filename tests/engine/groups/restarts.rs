@@ -129,3 +129,40 @@ fn overtaken_group_gets_the_records_that_still_exist() {
         assert_eq!(count_polled(&mut consumer), 0, "a seek out of range applies the policy, as in Kafka");
     }
 }
+
+#[test]
+fn start_position_is_stored_again_in_a_recreated_topic() {
+    let w = world();
+    let mut consumer = open_consumer(&w.broker, AutoOffsetReset::Latest, false);
+    assert_eq!(count_polled(&mut consumer), 0);
+    w.broker.delete_topic("t").unwrap();
+    w.broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+    (0..5).for_each(|_| _ = consumer.poll(Duration::ZERO));
+    drop(consumer);
+    let w = w.restart(Restart::Kill);
+    append(&w.broker, 1, 4);
+    assert_eq!(count_polled(&mut open_consumer(&w.broker, AutoOffsetReset::Latest, false)), 4);
+}
+
+#[test]
+fn topic_in_which_a_group_never_commits_gives_no_report() {
+    let w = world();
+    w.broker.create_topic("other", 1, TopicConfig::new()).unwrap();
+    w.broker.alter_group_offsets("g", &[(thalweg::TopicPartition::new("other", 0), 0.into())]).unwrap();
+    append(&w.broker, 0, 5);
+    assert_eq!(count_polled(&mut open_consumer(&w.broker, AutoOffsetReset::Earliest, false)), 5);
+    w.broker.partition(&tp(0)).unwrap().delete_records(5).unwrap();
+    assert_eq!(w.restart(Restart::Close).broker.stats().missed_records, []);
+}
+
+#[test]
+fn positions_in_many_partitions_are_stored_with_one_sync() {
+    let w = world();
+    w.broker.create_partitions("t", 20).unwrap();
+    let mut consumer = open_consumer(&w.broker, AutoOffsetReset::Latest, false);
+    consumer.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
+    consumer.assign(&Vec::from_iter((0..20).map(tp))).unwrap();
+    let before = w.broker.stats().syncs.count;
+    (0..20).for_each(|number| _ = consumer.position(&tp(number)).unwrap());
+    assert_eq!(w.broker.stats().syncs.count - before, 1);
+}

@@ -236,3 +236,124 @@ fn scan_of_a_whole_segment_passes_damage_below_the_log_start() {
     let backup = tempfile::tempdir().unwrap();
     broker.backup(backup.path().join("copy")).unwrap();
 }
+
+/// Flips `bits` at each of the `positions` in the first segment of a stopped broker, and passes it to `check`.
+fn with_each_flip(
+    fill: impl Fn(&Broker),
+    topic: TopicConfig,
+    positions: impl Iterator<Item = (usize, u8)>,
+    check: impl Fn(&Broker, &str),
+) {
+    for (position, bits) in positions {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, topic.clone()).unwrap();
+        fill(&broker);
+        disk.kill_broker(broker);
+        let segment = store.file("00000000000000000000.log");
+        overwrite(&segment, position, &[std::fs::read(&segment).unwrap()[position] ^ bits]);
+        let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+        check(&broker, &format!("byte {position}, bits {bits}: {}", broker.recovery()));
+    }
+}
+
+/// Zeros make a complete batch resemble an interrupted write.
+///
+/// Defends D45.
+#[test]
+fn wrong_byte_in_a_batch_of_zeros_is_reported_and_costs_only_that_batch() {
+    const BATCH_LEN: usize = 1270;
+    let fill = |broker: &Broker| {
+        let mut writer = broker.partition_writer(&tp(0)).unwrap();
+        (0..3).for_each(|_| _ = writer.append(ProducerRecord::new("t", &[0; 1200])).unwrap());
+        assert_eq!(broker.partition(&tp(0)).unwrap().size().unwrap(), 3 * BATCH_LEN as u64);
+    };
+    for batch in [1, 2] {
+        let positions = [0, 7, 8, 9, 10, 11, 16, 18, 700, BATCH_LEN - 1].map(|byte| (batch * BATCH_LEN + byte, 0x80));
+        with_each_flip(fill, TopicConfig::new(), positions.into_iter(), |broker, context| {
+            assert!(!broker.recovery().is_whole(), "{context}");
+            let end = broker.partition(&tp(0)).unwrap().log_end().unwrap();
+            assert_eq!(end, if batch == 1 { 3 } else { 2 }, "{context}");
+        });
+    }
+}
+
+/// Writes ten transactions of one record, of which the second is aborted.
+fn write_transactions(broker: &Broker) {
+    let producer = broker.producer(thalweg::ProducerConfig::new().transactional_id("p")).unwrap();
+    producer.init_transactions().unwrap();
+    for number in 0..10 {
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().wait().unwrap();
+        if number == 1 { producer.abort_transaction() } else { producer.commit_transaction() }.unwrap();
+    }
+    broker.partition(&tp(0)).unwrap().sync().unwrap();
+}
+
+fn committed_offsets(broker: &Broker, context: &str) -> Vec<i64> {
+    let (log, options) = (
+        broker.partition(&tp(0)).unwrap(),
+        FetchOptions::new().isolation_level(thalweg::IsolationLevel::ReadCommitted),
+    );
+    let (mut next, mut offsets) = (log.log_start().unwrap(), Vec::new());
+    while next < 20 {
+        let read = log.fetch(next, &options).and_then(|fetched| fetched.decode(true));
+        offsets.extend(read.iter().flatten().map(|record| record.offset()));
+        let after = read.map_or_else(|error| error.next_readable_offset().unwrap(), |records| records.next_offset());
+        assert!(next < after, "the reader stays at {next}: {context}");
+        next = after;
+    }
+    offsets
+}
+
+/// Defends D45.
+#[test]
+fn wrong_byte_costs_a_committed_reader_one_transaction_and_shows_no_aborted_record() {
+    const TRANSACTION_LEN: usize = 170 + 78;
+    let in_second = || {
+        [7, 11, 22, 43, 50, 100, 170 + 11, 170 + 22, 170 + 43, 170 + 69].into_iter().map(|byte| TRANSACTION_LEN + byte)
+    };
+    let positions = || in_second().flat_map(|position| [1, 0x20, 0x80].map(|bits| (position, bits)));
+    let others = Vec::from_iter((0..20).step_by(2).filter(|offset| *offset != 2));
+    for policy in [OnCorruption::Fail, OnCorruption::Skip] {
+        for is_checkpointed in [false, true] {
+            let fill = |broker: &Broker| {
+                write_transactions(broker);
+                is_checkpointed.then(|| Background::of(broker).tick());
+            };
+            with_each_flip(fill, TopicConfig::new().on_corruption(policy), positions(), |broker, context| {
+                assert_eq!(committed_offsets(broker, context), others, "{policy:?}, {is_checkpointed}, {context}");
+            });
+        }
+    }
+}
+
+#[test]
+fn consumer_passes_and_records_older_damage_if_the_topic_skips() {
+    let stopped = Stopped::new(TopicConfig::new().on_corruption(OnCorruption::Skip), Exit::Close, |_| {});
+    stopped.flip(4, 100, 1);
+    for _ in 0..2 {
+        let broker = stopped.open();
+        let mut consumer = broker.consumer(thalweg::ConsumerConfig::new()).unwrap();
+        let ends = consumer.assign_from_beginning("t").unwrap();
+        let polls = std::iter::from_fn(|| consumer.poll_until(&ends).unwrap());
+        assert_eq!(polls.map(|records| records.len()).sum::<usize>(), END as usize - RECORDS_PER_BATCH);
+        assert_eq!(broker.stats().missed_record_count, RECORDS_PER_BATCH as u64);
+    }
+    assert_eq!(stopped.open().recovery().possible_losses.len(), 1);
+}
+
+/// The checksum of a large torn batch can resemble one wrong byte.
+#[test]
+fn batch_with_a_blank_sector_is_cut_after_a_power_cut_whatever_its_checksum_suggests() {
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let value = [[7; 1500], [0; 1500]].concat();
+    (0..2).for_each(|_| _ = broker.partition_writer(&tp(0)).unwrap().append(ProducerRecord::new("t", &value)).unwrap());
+    disk.kill_broker(broker);
+    std::fs::remove_file(store.dir.path().join("thalweg.running")).unwrap();
+    overwrite(&store.file("00000000000000000000.log"), 100, &[6]);
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    assert_eq!((append(&broker).unwrap(), broker.recovery().possible_losses.len()), (0, 1));
+}

@@ -85,7 +85,7 @@ impl Model {
     /// Checks the state of `broker` against the model, after the process ended as `end` says.
     pub(crate) fn check(&self, broker: &Broker, end: CrashKind) -> Result<(), String> {
         let recovery = broker.recovery();
-        if !recovery.is_whole() || !recovery.adopted.is_empty() {
+        if !crate::is_usable(recovery) || !recovery.adopted.is_empty() {
             return Err(format!("recovery found corruption or imported a topic: {recovery}"));
         }
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {

@@ -63,7 +63,7 @@ fn io_error_while_loading_committed_offsets_does_not_make_group_skip_records() {
         let opened = disk.open_broker(&after_cut, broker_config());
         disk.heal();
         failed_opens += usize::from(opened.is_err());
-        let intact = opened.ok().filter(|broker| broker.recovery().is_whole());
+        let intact = opened.ok().filter(|broker| crate::is_usable(broker.recovery()));
         let broker = intact.unwrap_or_else(|| open(&disk, &after_cut));
         send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), 3).unwrap();
         let (end, committed) = (3, committed(&broker, &name()).unwrap().unwrap());

@@ -141,7 +141,7 @@ impl<'a> FaultSession<'a> {
         self.step(|session| {
             for is_retry in [false, true] {
                 match session.disk.open_broker(&session.dir, broker_config()) {
-                    Ok(broker) if broker.recovery().is_whole() => {
+                    Ok(broker) if crate::is_usable(broker.recovery()) => {
                         let config = ProducerConfig::new().retries(0).linger(5 * MS).batch_size(700);
                         let producer = broker.producer(config).unwrap();
                         session.forget_lost(&broker);

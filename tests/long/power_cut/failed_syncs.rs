@@ -181,7 +181,7 @@ impl FailedSyncScenario {
     /// Checks that all records acknowledged by operation `at` exist, and that the log holds only sent records, in
     /// order.
     fn check(&self, broker: &Broker, at: usize) -> Result<(), String> {
-        if !broker.recovery().is_whole() {
+        if !crate::is_usable(broker.recovery()) {
             return Err(format!("recovery found corruption: {:?}", broker.recovery()));
         }
         let partition = broker.partition(&name()).map_err(|error| error.to_string())?;

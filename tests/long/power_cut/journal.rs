@@ -113,7 +113,7 @@ pub(crate) fn journal_life(skipped_sync: Option<SyncPoint>) -> Result<(), String
         .map(|entry| entry.unwrap().metadata().unwrap().len())
         .sum();
     assert!(journal_bytes <= 32 << 10 && scenario.disk.count(SyncPoint::Commit) <= 2, "the files were not reused");
-    (0..10).for_each(|_| Background::of(&broker).tick());
+    (0..10).for_each(|_| Background::of(&broker).tick_journal());
     assert!(!scenario.data.join(JOURNAL).exists(), "an idle journal should be removed");
     Background::of(&broker).start_journal();
     (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
@@ -151,7 +151,7 @@ fn commits_across_rolls(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     assert_eq!([SyncPoint::Commit, SyncPoint::SealedSegment].map(|point| scenario.disk.count(point)), [0, 0]);
     assert!(scenario.data.join("t-0/00000000000000000009.log").exists());
 
-    (0..10).for_each(|_| Background::of(&broker).tick());
+    (0..10).for_each(|_| Background::of(&broker).tick_journal());
     Background::of(&broker).start_journal();
     (0..3).for_each(|_| acknowledged.send(&scenario, &broker, 0, THIRD));
     Background::of(&broker).flush();

@@ -37,7 +37,7 @@ fn life_of_a_map(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     let direct_syncs = [SyncPoint::Commit, SyncPoint::SealedSegment].map(|point| scenario.disk.count(point));
     assert_eq!(direct_syncs, [0, 0], "zeros at the end of the rolled segment would need a direct sync");
 
-    (0..10).for_each(|_| Background::of(&broker).tick());
+    (0..10).for_each(|_| Background::of(&broker).tick_journal());
     (0..2).for_each(|_| acknowledged.send(&scenario, &broker, 0, RECORD_BYTES));
     assert_eq!(mapped_batches(&scenario), 12, "a direct sync after a mapped append would write a whole folio");
     scenario.check_every_cut(from, |crashed| acknowledged.check(crashed, crashed.at))

@@ -175,7 +175,7 @@ impl WorkloadModel {
     /// Checks the state of `broker` against the model, for a power cut at `at`.
     pub(crate) fn check(&self, at: usize, broker: &Broker) -> Result<(), String> {
         let recovery = broker.recovery();
-        if !recovery.is_whole() || !recovery.adopted.is_empty() {
+        if !crate::is_usable(recovery) || !recovery.adopted.is_empty() {
             return Err(format!("recovery found corruption or imported a topic: {recovery:?}"));
         }
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {

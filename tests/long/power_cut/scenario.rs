@@ -101,7 +101,7 @@ impl CrashedDirectory {
     /// Opens the directory, and fails if recovery finds corruption.
     pub(crate) fn open(&self) -> Result<Broker, String> {
         let broker = self.disk.open_broker(&self.data, BrokerConfig::new()).map_err(|error| error.to_string())?;
-        if broker.recovery().is_whole() { Ok(broker) } else { Err(broker.recovery().to_string()) }
+        if crate::is_usable(broker.recovery()) { Ok(broker) } else { Err(broker.recovery().to_string()) }
     }
 
     /// Returns all values of the log after recovery. Also checks that they stay the same after another append, a kill

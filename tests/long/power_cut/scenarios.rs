@@ -394,7 +394,8 @@ fn truncate_in_place_on_full_disk(skipped_sync: Option<SyncPoint>) -> Result<(),
     const SECTOR: usize = 512;
     let mut scenario = Scenario::begin(skipped_sync);
     let broker = scenario.open();
-    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    let topic = TopicConfig::new().durability(Durability::Os).on_corruption(OnCorruption::Quarantine);
+    broker.create_topic("t", 1, topic).unwrap();
     let file = scenario.data.join("t-0").join(FIRST_SEGMENT);
     // Make each batch one sector long, so that they can be lost independently.
     let value = |name: &str| format!("{name}{}", "x".repeat(SECTOR - OVERHEAD - name.len()));

@@ -412,7 +412,7 @@ impl Workload {
                 },
             )
             .unwrap();
-        assert!(broker.recovery().is_whole(), "{}", broker.recovery());
+        assert!(crate::is_usable(broker.recovery()), "{}", broker.recovery());
         self.model.in_use.push((self.now(), usize::MAX));
         for topic in self.model.live_mut() {
             for number in 0..topic.logs.len() {

@@ -26,7 +26,9 @@ impl LocalConsumer {
             })?;
         }
         let offset = self.positions.resolve(&self.context, &self.subscription, partition)?;
-        self.positions.announce_positions(&self.context);
+        if !self.positions.has_unresolved_position() {
+            self.positions.announce_positions(&self.context); // one write for a loop over all partitions
+        }
         Ok(offset)
     }
 

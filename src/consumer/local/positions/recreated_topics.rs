@@ -25,6 +25,7 @@ impl Positions {
                 tracing::info!(partition = %partition.name(), "the topic was deleted and recreated; reading the new topic");
                 *state =
                     PartitionState::new(partition, self.group.as_ref(), self.isolation_level, Position::Unknown, false);
+                self.has_unannounced_positions = self.group.is_some();
             }
         }
         self.former_positions.remove_deleted(find);

@@ -9,6 +9,9 @@ impl Log {
     /// Deletes the records below `before` and returns the log start.
     pub fn delete(&mut self, before: Offset) -> Result<Offset, ErrorKind> {
         self.check_offset(before, 0)?;
+        if self.start < before && self.segments.iter().all(|segment| segment.base != before) {
+            self.synced = self.end(); // the checkpoint that stores the start
+        }
         self.start = self.start.max(before);
         if self.injected_bug == InjectedBug::ShiftStart {
             self.start = (self.start + 1).min(self.end());
