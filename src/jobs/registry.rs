@@ -413,8 +413,9 @@ impl ScheduleObserver for Jobs {
         }
     }
 
-    fn is_cancelled(&self, topic: &str, id: ScheduledId) -> bool {
-        matches!(self.tracker_of_topic(topic), Ok(Some(tracker)) if tracker.is_scheduled_job_cancelled(id))
+    fn is_cancelled(&self, topic: &str, id: ScheduledId, has_marker: bool) -> bool {
+        self.tracker_of_topic(topic)
+            .is_ok_and(|tracker| tracker.map_or(has_marker, |it| it.is_scheduled_job_cancelled(id)))
     }
 
     fn release_sent_records(&self) {

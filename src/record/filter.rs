@@ -20,9 +20,6 @@ pub(crate) struct FilterOptions {
     /// The time after which compaction may remove the batch's tombstones (Kafka's delete horizon), or `None` if that
     /// time is unknown. It is set only on a batch that keeps tombstones and has no delete horizon yet.
     pub(crate) delete_horizon: Option<Timestamp>,
-    /// Whether the batch is a transaction marker that is no longer needed, and so gets a delete horizon like a
-    /// tombstone.
-    pub(crate) is_obsolete_txn_marker: bool,
 }
 
 /// The result of filtering a batch.
@@ -71,8 +68,7 @@ impl BatchFilter {
         let has_records = kept.contains(&true);
         let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { options.empty_batch_max_timestamp };
         let Some(max_timestamp) = max_timestamp else { return Ok(FilteredBatch::Dropped) };
-        let needs_horizon =
-            has_records && batch.delete_horizon().is_none() && (has_tombstone || options.is_obsolete_txn_marker);
+        let needs_horizon = has_records && batch.delete_horizon().is_none() && has_tombstone;
         let new_horizon = options.delete_horizon.filter(|_| needs_horizon);
         if retains_all && new_horizon.is_none() && max_timestamp == batch.max_timestamp() {
             return Ok(FilteredBatch::Unchanged);
@@ -110,11 +106,7 @@ mod tests {
     use crate::types::NO_TIMESTAMP;
 
     fn options() -> FilterOptions {
-        FilterOptions {
-            empty_batch_max_timestamp: None,
-            delete_horizon: Some(1_700_086_400_000),
-            is_obsolete_txn_marker: false,
-        }
+        FilterOptions { empty_batch_max_timestamp: None, delete_horizon: Some(1_700_086_400_000) }
     }
 
     fn bytes(filtered: &FilteredBatch<'_>) -> Option<Vec<u8>> {

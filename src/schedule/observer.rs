@@ -22,8 +22,9 @@ pub(crate) trait ScheduleObserver: Send + Sync {
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
     fn on_sent(&self, partition: &Arc<Partition>, base_offset: Offset, ids: &[ScheduledId]);
 
-    /// Returns whether a record for `topic` is durably cancelled, so that its entry can be removed. It must not wake a task.
-    fn is_cancelled(&self, topic: &str, id: ScheduledId) -> bool;
+    /// Returns whether a record for `topic` is durably cancelled, so that its entry can be removed. A durable cancellation in its
+    /// slot, which `has_marker` reports, suffices unless the record is a job. The call must not wake a task.
+    fn is_cancelled(&self, topic: &str, id: ScheduledId, has_marker: bool) -> bool;
 
     /// Lets the records that were sent or skipped so far be deleted, because the progress covers them or their space is needed.
     fn release_sent_records(&self);

@@ -1,6 +1,6 @@
 //! Freeing the space of entries that will not be sent any more, before the wheel leaves their hour.
 //!
-//! An entry is obsolete if its topic's entries were [dropped](super::deletions), if its job is durably cancelled, or if it is durable
+//! An entry is obsolete if its topic's entries were [dropped](super::deletions), if it is durably cancelled, or if it is durable
 //! in its topic. It is removed like a finished job of a queue: the other entries keep their offsets, and thus their ids.
 
 use std::ops::Range;
@@ -41,13 +41,16 @@ impl Schedule {
         let Ok(Some(topic)) = self.topic() else { return (freed, outcome) };
         let is_disk_full = self.topics.disk_space_reserve().is_disk_full(); // a rewrite may have lacked space
         let is_due = |last: Option<SpaceReclaimUrgency>| {
-            last.is_none_or(|last| last < urgency || SpaceReclaimUrgency::Routine < urgency && is_disk_full)
+            last.is_none_or(|last| last < urgency || urgency.is_short_of_space() && is_disk_full)
         };
         let mut slots = Vec::new();
         self.slots_to_reclaim.lock().retain(|number, last| is_due(*last).then(|| slots.push(*number)).is_none());
+        if urgency == SpaceReclaimUrgency::Erasure {
+            slots = (0..topic.partition_count()).collect(); // an earlier process may have left obsolete entries in any
+        }
         for slot in slots.into_iter().filter_map(|number| topic.partition(number).ok()) {
             // A slot that is not loaded, or has failed, stays as it is until the next open.
-            if !slot.availability().loaded().is_ok_and(|log| log.check_not_failed().is_ok()) {
+            if !slot.availability().loaded().is_ok_and(|log| log.check_not_failed().is_ok() && 0 < log.size()) {
                 continue;
             }
             let (bytes, last) = match self.reclaim_slot(slot, urgency) {
@@ -72,7 +75,7 @@ impl Schedule {
         let offsets = slot.log_start()?..slot.high_watermark()?;
         let mut marks = ScanReport::default();
         let marked_end = for_each_record(slot, offsets.clone(), &mut |entry| marks.add_marker(entry))?.next_offset;
-        if !marks.sent_early.is_empty() {
+        if !marks.sent_early.is_empty() || !marks.cancelled.is_empty() {
             slot.sync_to_under_lock(marked_end)?;
         }
         // The progress need not be committed, as at the end of an hour: a wheel that restarts earlier only finds less to send again.
@@ -89,7 +92,7 @@ impl Schedule {
                     || progress.is_some_and(|it| entry.offset() < it.sent_or_moved_below_offset)
                     || is_sent(entry) && !marks.cancelled.contains(&id) // a cancelled job may still need its outcome
                     || self.is_dropped(topic, number, entry.offset())
-                    || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id))
+                    || observer.as_ref().is_some_and(|observer| observer.is_cancelled(topic, id, marks.cancelled.contains(&id)))
             })
         };
         let (mut needed, mut has_obsolete) = (Vec::<Range<Offset>>::new(), false);
@@ -99,10 +102,11 @@ impl Schedule {
             _ => needed.push(entry.offset()..entry.offset() + 1),
         })?;
         // The wheel must meet a corrupt entry, because it reports the loss.
-        if !has_obsolete || read.has_skipped {
+        if !has_obsolete && urgency != SpaceReclaimUrgency::Erasure || read.has_skipped {
             return Ok(None);
         }
         needed.push(read.next_offset..Offset::MAX);
-        self.topics.remove_unneeded_records(slot, needed, urgency).map(Some)
+        let freed = self.topics.remove_unneeded_records(slot, needed, urgency)?;
+        Ok(has_obsolete.then_some(freed))
     }
 }

@@ -296,7 +296,10 @@ impl Schedule {
         if !self.may_have_stored(id)? {
             return Ok(false);
         }
-        self.append_cancellation(id, false)?.map_or(Ok(false), |write| write.wait().map(|()| true))
+        let Some(write) = self.append_cancellation(id, false)? else { return Ok(false) };
+        write.wait()?;
+        self.on_entry_obsolete(id);
+        Ok(true)
     }
 
     /// Keeps the wheel from sending a record, unless it may have started to. `is_sent_early` says that the record is durable in its

@@ -489,6 +489,10 @@ impl TimingWheel {
             || !self.unsent.is_empty()
             || self.unsent.has_cancellation_after(schedule.position.read().last_clock_check);
         if from < hour_rollover.slot_end_offset && has_entries_to_keep {
+            // The copies for a later revolution return to this slot, and must not keep the segment of their originals.
+            // After a failure, the next erasure frees it.
+            let _ = slot.log()?.roll_if_active_segment_starts_below(hour_rollover.slot_end_offset);
+            slot.wake_all();
             return self.move_unsent_entries(schedule, slot, from, hour_rollover);
         }
         self.sync_moved_entries(schedule)?;

@@ -51,6 +51,12 @@ impl IndexFiles {
         self.next_write_segment_len <= len
     }
 
+    /// Returns whether an early update would save the next open more than it costs.
+    pub(super) fn is_write_worthwhile(&self, len: FilePos) -> bool {
+        const UNINDEXED_BYTES_MIN: Cap<FilePos> = Cap::new(64 << 10, 256);
+        self.next_write_segment_len - WRITE_INTERVAL_BYTES.get() + UNINDEXED_BYTES_MIN.get() <= len
+    }
+
     /// Appends the entries of `indexes` that the files lack. The segment has `len` bytes. Errors are ignored because
     /// the files are only a cache: the next call then rewrites them.
     #[cold]

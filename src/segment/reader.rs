@@ -510,11 +510,13 @@ impl SegmentReader {
         &self,
         index: &OffsetIndex,
         entry: (Timestamp, u32),
-        end: SegmentEnd,
+        last_indexed: FilePos,
     ) -> io::Result<bool> {
-        let Some(mut position) = self.verify_time_index_entry(index, entry, end)? else { return Ok(false) };
-        let mut headers = self.headers(end);
-        while let Some(batch) = treat_corruption_as_none(headers.header_at(position))? {
+        let Some(mut position) = self.verify_time_index_entry(index, entry, self.end)? else { return Ok(false) };
+        let mut headers = self.headers(self.end);
+        while position <= last_indexed
+            && let Some(batch) = treat_corruption_as_none(headers.header_at(position))?
+        {
             if batch.max_timestamp() > entry.0 {
                 return Ok(false);
             }
@@ -580,49 +582,32 @@ impl SegmentReader {
         if let Some(indexes) = self.indexes.get() {
             return Ok(indexes);
         }
-        let indexes = match self.load_indexes()? {
-            Some(indexes) => indexes,
-            None => self.rebuild_indexes()?,
-        };
+        let (indexes, last_indexed) =
+            self.load_indexes()?.unwrap_or_else(|| (Indexes::default(), self.start_boundary()));
+        self.extend_indexes(&indexes, last_indexed)?;
         let indexes = self.indexes.get_or_init(|| Arc::new(indexes));
         self.context.open_files.on_segment_memory_added(self.memory_bytes());
         Ok(indexes)
     }
 
-    /// Loads the indexes from their files. Returns `None` unless the files are well formed, their last entries match
-    /// the log, and no entries are missing.
-    fn load_indexes(&self) -> io::Result<Option<Indexes>> {
-        let end = self.end;
+    /// Loads the indexes from their files, and returns them with the start of the last batch that has an entry. Returns `None` unless the
+    /// files are well formed, their last entries match the log, and no entries are missing before those.
+    fn load_indexes(&self) -> io::Result<Option<(Indexes, SegmentEnd)>> {
         let Some(indexes) = self.read_indexes() else { return Ok(None) };
-        let mut headers = self.headers(end);
-        let mut file_pos = match indexes.offsets.last() {
-            Some(entry) => match headers.verify_index_entry(self.base(), Some(entry))? {
-                Some(entry) => entry.file_pos,
-                None => return Ok(None),
-            },
-            None => 0,
+        let mut headers = self.headers(self.end);
+        let last_indexed = match indexes.offsets.last() {
+            Some(entry) => headers.verify_index_entry(self.base(), Some(entry))?,
+            None => Some(self.start_boundary()),
         };
-        let (last_entry, last_time) = (indexes.offsets.last(), indexes.times.last());
-        let mut indexer = Indexer::resume(self.context.index_interval, &indexes, file_pos);
-        while file_pos < end.file_pos {
-            let Some(batch) = treat_corruption_as_none(headers.header_at(file_pos))? else { return Ok(None) };
-            indexer.index_batch(self.base(), file_pos, batch, &indexes);
-            file_pos += batch.size() as FilePos;
-            if indexes.offsets.last() != last_entry {
-                return Ok(None); // an entry is missing; this also limits the scan to one index interval
-            }
-        }
-        indexer.add_time_entry(&indexes);
+        let Some(last_indexed) = last_indexed else { return Ok(None) };
         // Verify the last time index entry against the batches, because retention uses its timestamp to decide when to
         // delete the segment.
-        let is_valid = match last_time {
-            Some(entry) => self.is_valid_last_time_index_entry(&indexes.offsets, entry, end)?,
+        let is_valid = match indexes.times.last() {
+            Some(entry) => self.is_valid_last_time_index_entry(&indexes.offsets, entry, last_indexed.file_pos)?,
             None => true,
         };
-        let is_valid = is_valid
-            && indexes.times.last() == last_time
-            && time_check::is_time_index_complete(&indexes, self.base(), &mut headers)?;
-        Ok(is_valid.then_some(indexes))
+        let is_valid = is_valid && time_check::is_time_index_complete(&indexes, self.base(), &mut headers)?;
+        Ok(is_valid.then_some((indexes, last_indexed)))
     }
 
     /// Parses the index files. Returns `None` if they are unreadable or malformed, so that the caller rebuilds them.
@@ -636,15 +621,17 @@ impl SegmentReader {
         OffsetIndex::from_bytes(&self.read_file(SegmentFile::OffsetIndex).ok()?, self.end.file_pos)
     }
 
-    /// Rebuilds the indexes from the batch headers.
+    /// Adds the entries for the batches from `start` on, which is that of the last indexed batch or of the segment.
     ///
     /// The scan cannot pass an invalid header, so it resumes at the next valid entry of the offset index file. A later
     /// lookup of an offset in between scans forward from the previous entry, reaches the header, and reports the
     /// corruption.
-    fn rebuild_indexes(&self) -> io::Result<Indexes> {
-        self.expect_access(AccessPattern::Sequential);
-        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
-        let (mut next, mut headers) = (self.start_boundary(), self.headers(self.end));
+    fn extend_indexes(&self, indexes: &Indexes, start: SegmentEnd) -> io::Result<()> {
+        if 2 * u64::from(self.context.index_interval) + (1 << 20) < u64::from(self.end.file_pos - start.file_pos) {
+            self.expect_access(AccessPattern::Sequential);
+        }
+        let mut indexer = Indexer::resume(self.context.index_interval, indexes, start.file_pos);
+        let (mut next, mut headers) = (start, self.headers(self.end));
         let stored_index = LazyCell::new(|| self.read_offset_index().unwrap_or_default());
         loop {
             let (mut last_start, gaps_below) = (next, self.context.offset_gaps_allowed_below);
@@ -654,7 +641,7 @@ impl SegmentReader {
                 {
                     break; // an entry for this batch would confirm a wrong offset
                 }
-                indexer.index_batch(self.base(), next.file_pos, batch, &indexes);
+                indexer.index_batch(self.base(), next.file_pos, batch, indexes);
                 last_start = next;
                 next = SegmentEnd::after(next.file_pos, batch);
             }
@@ -672,8 +659,8 @@ impl SegmentReader {
             next = resumed;
             indexer.force_next_entry();
         }
-        indexer.add_time_entry(&indexes);
-        Ok(indexes)
+        indexer.add_time_entry(indexes);
+        Ok(())
     }
 
     /// Returns the start of the first batch that has a valid entry in `index`, lies after `after.file_pos`, and has no

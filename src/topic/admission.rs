@@ -82,7 +82,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The kind of a write, which determines its ceiling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
-    /// Records, jobs and scheduled records. They may not exceed the limit.
+    /// Records, jobs and scheduled records. They may exceed the limit only by what tombstones are about to free, up to a 64th.
     New,
     /// A result that is larger than its job. It may exceed the limit by a 32nd.
     Result,
@@ -202,6 +202,10 @@ impl<'a> SpaceGoal<'a> {
         SpaceGoal::new(usage, SpaceRequest::new(WriteKind::New, bytes), usage.limit_bytes().unwrap_or(u64::MAX))
     }
 
+    pub(super) fn wanted_bytes(&self) -> u64 {
+        self.request.bytes
+    }
+
     pub(super) fn is_met(&self) -> bool {
         self.is_met_without(0)
     }
@@ -240,6 +244,8 @@ struct Reserves {
     tombstone_bytes: u64,
     /// The size that they have brought the store to. Space that is freed below it can be used again.
     tombstone_level: u64,
+    /// The bytes that the next compactions are expected to free for tombstones.
+    expected_gain: u64,
     /// The smallest size of the store since it last freed what it could, once it has. Moves and progress may add a step to it.
     settled_level: Option<u64>,
     /// The smallest size of the store since its open. A lowered limit can leave that above all fixed ceilings.
@@ -267,7 +273,7 @@ impl Reserves {
 
     fn ceiling(&self, kind: WriteKind, limit: u64) -> u64 {
         let ceiling = match kind {
-            WriteKind::New => limit,
+            WriteKind::New => limit.saturating_add(self.expected_gain.min(limit / 64)),
             WriteKind::Result => limit.saturating_add(tombstone_reserve_bytes(limit) - limit / 32),
             WriteKind::Tombstone => self.tombstone_level.max(limit.saturating_add(tombstone_reserve_bytes(limit))),
             WriteKind::DeadLetter => limit.saturating_add(limit / 16 + DEAD_LETTER_EXTRA_BYTES.get()),
@@ -343,6 +349,11 @@ impl Topics {
         let kept =
             if self.drops_oldest() { self.eviction_split().kept_bytes } else { self.disk_usage().counted_bytes() };
         on_disk.min(limit.saturating_sub(kept))
+    }
+
+    /// Lets new data use the `bytes` that postponed compactions are expected to free.
+    pub(super) fn admit_ahead_of_compaction(&self, bytes: u64) {
+        self.admission.reserves.lock().expected_gain = bytes;
     }
 
     /// Returns how many bytes moves may add before they must be admitted again.

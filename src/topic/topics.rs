@@ -271,6 +271,14 @@ impl Topics {
         self.clock_jump_detector.time_since_maintenance()
     }
 
+    pub(super) fn time_since_erasure(&self) -> Duration {
+        self.clock_jump_detector.time_since_erasure(self.current_time_for_retention())
+    }
+
+    pub(super) fn record_erasure(&self) {
+        self.clock_jump_detector.record_erasure(self.current_time_for_retention());
+    }
+
     /// Stores that those tasks have all run within the last `time`.
     pub(crate) fn record_maintenance(&self, time: Duration) {
         self.clock_jump_detector.record_maintenance(&*self.layout.clock, time);

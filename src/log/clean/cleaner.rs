@@ -180,6 +180,7 @@ impl<'a> Cleaner<'a> {
                 }
             }
         }
+        log.cleaner_state.record_removal(stats.bytes_removed, stats.records_removed);
         self.checkpoint_cleaner_offset(scanned_below)?;
         let compacted_at = if first_dirty < scanned_below { now } else { progress.compacted_at.min(now) };
         CompactionProgress { compacted_at, tombstones_expire_at: filter.tombstones_expire_at(), unfinished_run: None }

@@ -88,6 +88,8 @@ impl UnfinishedJobOffsets {
 pub(crate) enum SpaceReclaimUrgency {
     /// The periodic retention check.
     Routine,
+    /// The weekly retention check that removes all finished data from the files, however little it is.
+    Erasure,
     /// The disk is full, or the data directory has reached its size limit.
     Full,
     /// Work that the store has accepted needs the space to continue. What stays counts toward the bound on the store's size.
@@ -95,11 +97,16 @@ pub(crate) enum SpaceReclaimUrgency {
 }
 
 impl SpaceReclaimUrgency {
+    pub(crate) fn is_short_of_space(self) -> bool {
+        SpaceReclaimUrgency::Full <= self
+    }
+
     /// Returns whether rewriting a segment frees enough disk space to be worth the I/O. The more bytes must be copied,
     /// the more must be freed, which bounds the write amplification.
     fn is_rewrite_worthwhile(self, estimate: SegmentRewriteEstimate) -> bool {
         let min_freed = match self {
             SpaceReclaimUrgency::Routine => (estimate.retained_bytes / 2).max(64 << 10),
+            SpaceReclaimUrgency::Erasure => 1,
             SpaceReclaimUrgency::Full => (estimate.retained_bytes / 4).max(4 << 10),
             SpaceReclaimUrgency::Critical => (estimate.retained_bytes / 32).max(CRITICAL_FREED_BYTES_MIN.get()),
         };
@@ -161,7 +168,9 @@ impl Log {
         urgency: SpaceReclaimUrgency,
         now: Timestamp,
     ) -> Result<u64> {
-        let offsets = self.log_start()..self.log_end();
+        let start =
+            if urgency == SpaceReclaimUrgency::Erasure { self.view.load().first_base() } else { self.log_start() };
+        let offsets = start..self.log_end();
         let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
         let is_allowed = self.is_job_queue() || unfinished.is_for_internal_log;
         if !is_allowed || self.config().get_cleanup_policy().compacts() || !self.is_writable() || !has_finished {

@@ -4,7 +4,7 @@ use std::thread::{self, ThreadId};
 
 use super::finished_jobs::RewriteEstimateCache;
 use super::progress::CompactionProgress;
-use crate::sync::{AtomicBool, AtomicI64, LockRank, Mutex, MutexGuard, Ordering, RankedGuard, RankedMutex};
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, LockRank, Mutex, MutexGuard, Ordering, RankedGuard, RankedMutex};
 use crate::types::Offset;
 
 /// The compaction state of a log, which persists between runs.
@@ -19,6 +19,8 @@ pub(in crate::log) struct CleanerState {
     progress: Mutex<Option<CompactionProgress>>,
     /// The records below this offset were removed from the first segment, or cannot be. It saves repeated attempts.
     trimmed_below: AtomicI64,
+    /// See [`Log::bytes_per_compacted_record`](crate::log::Log::bytes_per_compacted_record). It is only an estimate.
+    bytes_per_removed_record: AtomicU64,
     /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
@@ -37,6 +39,7 @@ impl CleanerState {
             requested_end: AtomicI64::new(0),
             progress: Mutex::default(),
             trimmed_below: AtomicI64::new(0),
+            bytes_per_removed_record: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             busy: RankedMutex::new(Mutex::new(())),
             cleaner_thread: Mutex::default(),
@@ -55,6 +58,16 @@ impl CleanerState {
 
     pub(in crate::log) fn request_below(&self, end: Offset) {
         self.requested_end.fetch_max(end, Ordering::Relaxed);
+    }
+
+    pub(in crate::log) fn bytes_per_removed_record(&self) -> u64 {
+        self.bytes_per_removed_record.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_removal(&self, bytes: u64, records: u64) {
+        if let Some(average) = bytes.checked_div(records) {
+            self.bytes_per_removed_record.store(average, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn requested_end(&self) -> Offset {

@@ -102,8 +102,9 @@ impl Log {
         self.checkpointer.recovery_point() < self.durable_offset() && self.is_writable() && !self.is_closed()
     }
 
-    /// Syncs the log, and moves the recovery point to its end.
+    /// Syncs the log, and moves the recovery point to its end. Also stores what a process after a kill would rebuild from the whole segment.
     pub(crate) fn checkpoint_now(&self) -> Result<()> {
+        self.writer.lock().save_derived_state();
         self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
     }
 }

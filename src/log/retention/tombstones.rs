@@ -17,13 +17,22 @@ impl Log {
         has_record(&batch, &mut Decompressor::default(), |value| value.is_some()) == Some(false)
     }
 
-    /// Returns whether a visible batch that overlaps `offsets` has a tombstone, or is malformed.
-    pub(crate) fn has_tombstone_in(&self, offsets: Range<Offset>) -> Result<bool> {
-        let (mut decompressor, mut is_found) = (Decompressor::default(), false);
+    /// Counts the tombstones in the visible batches that overlap `offsets`. A malformed batch counts as one.
+    pub(crate) fn count_tombstones_in(&self, offsets: Range<Offset>) -> Result<u64> {
+        let (mut decompressor, mut count) = (Decompressor::default(), 0);
         self.for_each_batch(offsets.start.max(self.log_start())..offsets.end, |batch| {
-            is_found = is_found || has_record(batch, &mut decompressor, |value| value.is_none()) != Some(false);
+            let counted = batch.for_each_record(&mut decompressor, |record| {
+                count += u64::from(record.value().is_none());
+                ControlFlow::<()>::Continue(())
+            });
+            count += u64::from(counted.is_err());
         })?;
-        Ok(is_found)
+        Ok(count)
+    }
+
+    /// Returns how many bytes the latest compaction has freed for each record that it has removed, or 0 if that is unknown.
+    pub(crate) fn bytes_per_compacted_record(&self) -> u64 {
+        self.cleaner_state.bytes_per_removed_record()
     }
 }
 

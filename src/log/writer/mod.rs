@@ -133,6 +133,14 @@ impl LogWriter {
         std::mem::replace(&mut self.closed, true)
     }
 
+    /// Updates the index files and requests a producer snapshot, if enough was appended since the last time.
+    pub(super) fn save_derived_state(&mut self) {
+        if self.segment_writer.as_mut().is_some_and(|writer| self.active.catch_up_index_files(writer)) {
+            let end = self.end().offset;
+            self.producers().request_snapshot(end);
+        }
+    }
+
     /// Releases the active segment's file handle. A later append would reopen it.
     pub(super) fn release_file(&mut self) {
         self.close_write_map();

@@ -84,6 +84,9 @@ impl AcquireRequest {
 /// The maximum number of bytes that one fetch reads from a partition.
 const FETCH_BYTES: Cap<usize> = Cap::new(1 << 20, 300);
 
+/// The size of a read for keys. Unfinished records can be far apart, and each read then serves only one.
+const KEY_FETCH_BYTES: Cap<usize> = Cap::new(16 << 10, 300);
+
 /// How long to postpone a record if a job handler from an earlier delivery is still processing that record, or another
 /// record with the same key. When the delay ends, a member that does not run job handlers can acquire the record before
 /// it is postponed again.
@@ -109,7 +112,7 @@ impl SharePartition {
         if !rules.is_ordered_by_key {
             return Ok(());
         }
-        let (mut reader, options) = (self.reader.lock(), fetch_options(rules));
+        let (mut reader, options) = (self.reader.lock(), fetch_options(rules).max_bytes(KEY_FETCH_BYTES.get()));
         reader.set_isolation_level(rules.isolation_level);
         self.state.lock().in_flight.set_key_concurrency(rules.key_concurrency);
         let mut from = 0;
@@ -119,13 +122,14 @@ impl SharePartition {
                 self.advance_to_log_start(&mut state)?;
                 state.in_flight.first_unfinished_range_from(from)
             };
-            let Some((first, last)) = next else {
+            let Some((first, _)) = next else {
                 self.state.lock().in_flight.enforce_key_concurrency();
                 reader.discard_buffer(); // the group may stay idle
                 return Ok(());
             };
+            // Each retry is a range of its own, so one read serves all the ranges that it reaches.
             let count = MAX_RECORD_KEYS_PER_READ.get();
-            let records = match reader.read(&self.partition, first..=last, count, false, &options) {
+            let records = match reader.read(&self.partition, first..=Offset::MAX - 1, count, false, &options) {
                 Err(_) if first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => {
                     let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
@@ -134,9 +138,14 @@ impl SharePartition {
                 }
                 Ok(records) => records,
             };
-            let mut state = self.state.lock();
+            let (mut state, mut unfinished) = (self.state.lock(), next);
             for record in &records {
-                if let Some(key) = record.key() {
+                if unfinished.is_some_and(|(_, last)| last < record.offset()) {
+                    unfinished = state.in_flight.first_unfinished_range_from(record.offset());
+                }
+                if let Some(key) =
+                    record.key().filter(|_| unfinished.is_some_and(|(first, _)| first <= record.offset()))
+                {
                     state.in_flight.register_key(record.offset(), self.group.hash_key(key));
                 }
             }
@@ -199,7 +208,8 @@ impl SharePartition {
                     return Ok(None);
                 }
             }
-            let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES.get()));
+            let bytes_max = request.max_bytes.min(self.bytes_to_fetch(&plan, count, &reader));
+            let options = fetch_options(rules).max_bytes(bytes_max.clamp(1, FETCH_BYTES.get()));
             let mut records = match reader.read(&self.partition, plan.first..=plan.last, count, whole_batches, &options)
             {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
@@ -239,6 +249,16 @@ impl SharePartition {
                 self.wake_members_soon(&mut self.state.lock()); // other groups may have seen their pause
             }
         }
+    }
+
+    /// Returns how much to fetch for `count` records of `plan`. Retries interrupt a queue's sequence of reads, and discard its buffer.
+    fn bytes_to_fetch(&self, plan: &ReadPlan, count: usize, reader: &BufferedRecordReader) -> usize {
+        const TYPICAL_RECORD_BYTES: usize = 2048;
+        if plan.first == plan.last && !plan.reads_new_records() {
+            return 1;
+        }
+        let wanted = count.saturating_mul(TYPICAL_RECORD_BYTES).max(reader.read_ahead_bytes(plan.first));
+        if self.queue.is_some() { wanted } else { usize::MAX }
     }
 
     /// Marks the `records` that were read for `plan` as acquired, or starts to archive them if a lowered limit leaves them no attempts.

@@ -16,6 +16,9 @@ pub(in crate::share) struct BufferedRecordReader {
     /// The offset of the first buffered record.
     next_offset: Offset,
     queue: Option<CompletedFetch>,
+    /// The offset after the last read, and the size of the last fetch in bytes.
+    read_end: Offset,
+    fetched_bytes: usize,
     /// The memory of `queue`, if a remote member has left records in it.
     #[cfg(feature = "server")]
     reservation: Option<BufferReservation>,
@@ -43,9 +46,14 @@ impl BufferedRecordReader {
         }
         let queue = match &mut self.queue {
             Some(queue) => queue,
-            empty => empty.insert(CompletedFetch::new(partition.fetch(first, options)?, true)),
+            empty => {
+                let fetched = partition.fetch(first, options)?;
+                self.fetched_bytes = fetched.len();
+                empty.insert(CompletedFetch::new(fetched, true))
+            }
         };
         let taken = if whole_batches { queue.take_to_batch_end(count) } else { queue.take(count) };
+        self.read_end = taken.as_ref().map_or(first, Records::next_offset);
         match &taken {
             // An empty buffer would pin a deleted segment.
             Ok(records) if records.next_offset() - 1 <= last && !queue.is_empty() => {
@@ -64,6 +72,11 @@ impl BufferedRecordReader {
             };
         }
         Ok(records)
+    }
+
+    /// Returns how many bytes are worth fetching from `offset`. The result doubles while the reads are consecutive.
+    pub(in crate::share) fn read_ahead_bytes(&self, offset: Offset) -> usize {
+        if self.read_end == offset { self.fetched_bytes.saturating_mul(2) } else { 0 }
     }
 
     /// Returns whether a read from `offset` would use the buffer instead of fetching.

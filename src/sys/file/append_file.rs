@@ -120,6 +120,9 @@ const PAGE_BYTES: u64 = 4096;
 /// covered no more. With larger syncs, writing every byte twice (zeros, then data) costs more time than it saves in the sync.
 const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: Cap<FilePos> = Cap::new(256 * 1024, 512);
 
+/// Nor does the append of a larger batch write zeros. Large records would wear out a device twice as fast, for a smaller gain.
+const BATCH_BYTES_MAX_FOR_ZERO_FILL: usize = 16 << 10;
+
 /// Minimum and maximum size in bytes of a writable memory map of the file. While appends are frequent, each new map is
 /// up to twice as large as the previous one. Each map ends at a multiple of its size, so that it covers whole page
 /// cache folios.
@@ -376,7 +379,8 @@ impl AppendFile {
         if !is_stored && u64::from(start) < tail.zeroed_end {
             tail.write_map_len = 0; // the last map saw little use, so start small again
         }
-        if written.is_ok() && self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
+        let has_large_batch = || parts.iter().any(|part| BATCH_BYTES_MAX_FOR_ZERO_FILL < part.len());
+        if written.is_ok() && self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) && !has_large_batch() {
             self.write_zeros(&*file, &mut tail, end);
         }
         written

@@ -45,6 +45,8 @@ pub(in crate::topic) struct ClockHistory {
     pub(in crate::topic) last_forward: Option<Timestamp>,
     /// The wall time since which retention and expiry have all run, or at which that was first unknown.
     pub(in crate::topic) maintained_at: Timestamp,
+    /// When a retention check has last removed all finished data from the files.
+    pub(in crate::topic) erased_at: Timestamp,
 }
 
 /// The result of checking the wall clock for jumps: the times that retention and expiry must use.
@@ -86,7 +88,7 @@ impl ClockHistory {
     }
 
     fn new(now: ClockReading) -> Self {
-        ClockHistory { last: now, jumps: Vec::new(), last_forward: None, maintained_at: now.wall }
+        ClockHistory { last: now, jumps: Vec::new(), last_forward: None, maintained_at: now.wall, erased_at: now.wall }
     }
 
     /// Records the clock reading `now`. Returns whether the wall clock has jumped, that is, whether it has advanced by
@@ -191,6 +193,18 @@ impl ClockJumpDetector {
     pub(in crate::topic) fn time_since_maintenance(&self) -> Duration {
         let history = self.history.lock();
         duration_from_millis(history.last.wall.saturating_sub(history.maintained_at))
+    }
+
+    /// Returns the time from the last erasure to `now`, in either direction, because the clock may have been set back.
+    pub(in crate::topic) fn time_since_erasure(&self, now: Timestamp) -> Duration {
+        Duration::from_millis(now.abs_diff(self.history.lock().erased_at))
+    }
+
+    /// Stores that an erasure has ended at `now`. After a failure, the next process repeats it.
+    pub(in crate::topic) fn record_erasure(&self, now: Timestamp) {
+        let mut history = self.history.lock();
+        history.erased_at = now;
+        self.file.store(&history, true);
     }
 
     /// Stores that the last maintenance was `time` ago. After a failure, the next process repeats it.

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | a log rolls beyond `retention.bytes` | its oldest segments | the cleaner thread, or the writers if it falls behind |
 //! | a retention check, or a close that catches up on one | finished jobs, and segments by size and by age | the cleaner or the closing thread |
+//! | a retention check once a week | all finished and deleted data, however little it is | the same |
 //! | once a second, a retention check, and every close | [released records](super::release) | the cleaner or the closing thread |
 //! | the store or the disk is full | the steps below | the thread that needs the space, and the cleaner thread |
 //!
@@ -52,6 +53,9 @@ const WRITER_COMPACTION_TIME: Duration = Duration::from_secs(1);
 
 /// Problems with freeing space are logged at most this often, because every refused record can meet them again.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time between two retention checks that remove all finished data from the files. Each rewrites at most the live data.
+const ERASURE_INTERVAL: Cap<Duration> = Cap::new(Duration::from_secs(7 * 24 * 3600), Duration::from_secs(3));
 
 /// An attempt to give up outcomes may find an earlier compaction unfinished, or free less than it has estimated.
 const OUTCOME_ROUNDS_MAX: usize = 3;
@@ -407,7 +411,13 @@ impl Topics {
             self.trim_logs(&partitions, bytes_to_keep, &mut changed);
         }
         if !has_enough() {
-            self.request_compactions(&partitions, is_disk_full, &mut history.compaction_requests, &mut changed);
+            self.request_compactions(
+                &partitions,
+                is_disk_full,
+                goal.wanted_bytes(),
+                &mut history.compaction_requests,
+                &mut changed,
+            );
         }
         history.last_search = (expires_by_age && !has_enough()).then(|| (self.layout.clock.instant(), changes));
         drop(history);
@@ -435,6 +445,12 @@ impl Topics {
         let candidates = partitions.iter().filter(|partition| !is_internal(partition.name().topic()));
         let mut gains: Vec<_> = candidates.map(|it| (gain_of(it), it)).filter(|(gain, _)| 0 < *gain).collect();
         gains.shared_sort_by_key(|(gain, _)| Reverse(*gain));
+        let is_all_deleted =
+            gains.iter().all(|(gain, it)| it.log().is_ok_and(|log| log.trimmable_bytes(false) == *gain));
+        let total_gain: u64 = gains.iter().map(|(gain, _)| gain).sum();
+        if is_all_deleted && total_gain <= self.tolerated_deleted_bytes(bytes_to_keep) {
+            return;
+        }
         for (_, partition) in gains.into_iter().take_while(|_| bytes_to_keep < self.disk_usage().bytes()) {
             let trim = || partition.log()?.trim_first_segment(by_size, self.layout.clock.now());
             self.try_to_free(partition, "trim the first segment", trim);
@@ -442,10 +458,22 @@ impl Topics {
         }
     }
 
+    /// Returns how many deleted bytes may wait for the deletion of their segments, which take a sixteenth of the store. A backlog that
+    /// moves through a full store would otherwise be copied again and again. No large write or live record has to give way to them.
+    fn tolerated_deleted_bytes(&self, bytes_to_keep: u64) -> u64 {
+        let tolerated = |limit: u64| if limit.saturating_sub(bytes_to_keep) <= limit / 16 { limit / 16 } else { 0 };
+        let limit = self
+            .disk_usage()
+            .limit_bytes()
+            .filter(|_| !self.drops_oldest() && !self.disk_space_reserve().is_disk_full());
+        limit.map_or(0, tolerated)
+    }
+
     fn request_compactions(
         &self,
         partitions: &[Arc<Partition>],
         is_disk_full: bool,
+        wanted_bytes: u64,
         requests: &mut CompactionRequests,
         changed: &mut Vec<Arc<Partition>>,
     ) {
@@ -455,7 +483,7 @@ impl Topics {
         let evictable_bytes = if self.drops_oldest() { self.eviction_split().evictable_bytes } else { 0 };
         let shortage = match is_disk_full {
             true => Shortage::Disk { has_reserve: self.disk_space_reserve().can_spare(0) },
-            false => Shortage::Store { evictable_bytes },
+            false => Shortage::Store { evictable_bytes, wanted_bytes },
         };
         for partition in requests.select(partitions, shortage, self.layout.clock.instant()) {
             let request = || partition.log().and_then(|log| log.request_compaction().and(log.sync_to(log.log_end())));
@@ -466,6 +494,7 @@ impl Topics {
             changed.push(Arc::clone(partition));
             self.flusher().cleaner_signal.notify_segment_sealed();
         }
+        self.admit_ahead_of_compaction(requests.expected_gain());
     }
 
     /// Does the work that writers have left to the cleaner thread. Call it when they signal that, and about once a second.
@@ -515,13 +544,33 @@ impl Topics {
     pub(crate) fn enforce_retention_until(&self, deadline: Option<Instant>) -> (u64, Result<()>) {
         let reclaimer = self.reclaimer();
         reclaimer.has_checked_retention.store(true, Ordering::Relaxed);
-        let (finished, freeing) = reclaimer.queues().map_or((0, Ok(())), |queues| {
-            queues.delete_finished_records(SpaceReclaimUrgency::Routine, &|_| self.is_before(deadline))
-        });
+        let erases = ERASURE_INTERVAL.get() <= self.time_since_erasure();
+        let urgency = if erases { SpaceReclaimUrgency::Erasure } else { SpaceReclaimUrgency::Routine };
+        let (finished, freeing) = reclaimer
+            .queues()
+            .map_or((0, Ok(())), |queues| queues.delete_finished_records(urgency, &|_| self.is_before(deadline)));
         let released = self.delete_released_records();
         let (removed, deleting) = self.apply_retention(self.all_partitions(), deadline);
+        let erased = if erases { self.erase_deleted_records(deadline) } else { 0 };
         self.layout.open_files.forget_dropped();
-        (finished + released + removed, freeing.and(deleting))
+        (finished + released + removed + erased, freeing.and(deleting))
+    }
+
+    /// Completes an erasure with the records below the start of each log, unless `deadline` passes. Returns the bytes freed.
+    fn erase_deleted_records(&self, deadline: Option<Instant>) -> u64 {
+        let mut partitions = self.all_partitions();
+        partitions.retain(|partition| !is_internal(partition.name().topic())); // their owners erase them
+        let mut freed = 0;
+        for partition in partitions.iter().take_while(|_| self.is_before(deadline)) {
+            let erase = || partition.log()?.erase_deleted_records(self.layout.clock.now());
+            let erased = self.try_to_free(partition, "erase the deleted records", erase);
+            freed += erased.unwrap_or(0);
+            partition.wake_all();
+        }
+        if self.is_before(deadline) && !self.reclaimer().queues().is_some_and(|queues| queues.has_omitted_queues()) {
+            self.record_erasure();
+        }
+        freed
     }
 
     /// Deletes the finished jobs of the queues that keep none. That needs no delay after the open.

@@ -33,11 +33,11 @@ impl Partition {
     /// Asks the jobs layer whether the finished records of a queue may be deleted now.
     pub(crate) fn announce_reclaim(&self, urgency: SpaceReclaimUrgency) -> Result<bool> {
         let observer = self.deletion_observer.get().and_then(Weak::upgrade);
-        observer.map_or(Ok(true), |observer| observer.before_reclaim(self, SpaceReclaimUrgency::Routine < urgency))
+        observer.map_or(Ok(true), |observer| observer.before_reclaim(self, urgency.is_short_of_space()))
     }
 
     /// Allows the broker to delete the records below the offset `before`. The call does no I/O and takes no lock, so a buffer or a
-    /// write-ahead log can make it after every record. An offset below an earlier one has no effect.
+    /// write-ahead log can make it after every record. An offset below an earlier one has no effect. The call overrides `retention.groups`.
     ///
     /// The broker deletes the records about once a second, at once when a writer lacks space, and when it closes. Until then they stay
     /// readable, and the [log start](Partition::log_start) does not move. **After a crash, they can be back.** Use

@@ -5,6 +5,7 @@ mod commit_latency;
 mod compaction;
 mod disk_reserve;
 mod durability;
+mod erasure;
 mod failed_writes;
 mod full_queues;
 mod full_store;
