@@ -1,0 +1,62 @@
+//! The comparison of runs: with ten times the load, for ten times as long, and in a full store.
+
+use crate::meter::Count;
+use crate::run::{Outcome, STEADY_STATE, Size, run};
+use crate::search_size::is_long_search;
+use crate::workload::{Basis, Condition, Load, Row};
+
+const FACTOR: u64 = 10;
+
+/// Fails if a cost per item doubles, if a level quantity grows, or if finished data stays.
+pub(crate) fn check<L: Load>(row: Row<L>) {
+    let small = Size { items_per_day: if is_long_search() { 200 } else { 40 }, days: 28 };
+    let large = Size { items_per_day: FACTOR * small.items_per_day, ..small };
+    let long = Size { days: FACTOR as u32 * small.days, ..small };
+    let (mut faults, mut writes_with_room) = (Vec::new(), 0);
+    for condition in [Condition::Healthy, Condition::Outage, Condition::FullStore] {
+        if condition == Condition::FullStore && row.lifetime_days.is_none() {
+            continue;
+        }
+        let [base, larger, longer] = [small, large, long].map(|size| run(row, condition, size));
+        // A large backlog can still be failing when a small one is already dead, so only the whole runs do comparable work.
+        let is_comparable =
+            |phase, count| condition != Condition::Outage || phase != STEADY_STATE || !Count::OF_WORK.contains(&count);
+        let mut found = compare(&base, &larger, Basis::Load, &is_comparable);
+        found.extend(compare(&base, &longer, Basis::History, &|_, _| true));
+        for (size, outcome) in [(small, &base), (large, &larger), (long, &longer)] {
+            found.extend(outcome.faults.iter().map(|fault| format!("with {size:?}, {fault}")));
+            if condition != Condition::Outage && outcome.accepted < 7 * size.items_per_day {
+                found.push(format!("with {size:?}, the store accepts only {} items in two weeks", outcome.accepted));
+            }
+        }
+        let writes = larger.counts[&(STEADY_STATE, Count::WrittenBytes)].1 / larger.accepted.max(1);
+        match condition {
+            Condition::Healthy => writes_with_room = writes,
+            Condition::FullStore if 7 * writes_with_room < 4 * writes => {
+                found.push(format!("an item writes {writes} bytes, and {writes_with_room} if the store has room"));
+            }
+            _ => {}
+        }
+        faults.extend(found.into_iter().map(|fault| format!("{condition:?}: {fault}")));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+/// Returns the counts that are too large in a run that has [`FACTOR`] times as much of `grown`.
+fn compare(
+    base: &Outcome,
+    other: &Outcome,
+    grown: Basis,
+    is_comparable: &dyn Fn(&'static str, Count) -> bool,
+) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (key @ (phase, count), (basis, before)) in &base.counts {
+        let (factor, after) = (if grown <= *basis { FACTOR } else { 1 }, other.counts[key].1);
+        let is_level_state = factor == 1 && !Count::OF_WORK.contains(count);
+        let limit = if is_level_state { before + before / 4 } else { 2 * factor * before };
+        if limit + count.noise() < after && is_comparable(phase, *count) {
+            faults.push(format!("{FACTOR} times the {grown:?} takes {count:?} from {before} to {after} in {phase}"));
+        }
+    }
+    faults
+}
