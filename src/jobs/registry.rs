@@ -13,7 +13,7 @@ use crate::client_types::ProducerRecord;
 use crate::clock::Clock;
 use crate::collections::{SharedSort, SortedMap};
 use crate::error::{Error, Result};
-use crate::log::SpaceReclaimUrgency;
+use crate::log::{Log, SpaceReclaimUrgency};
 use crate::record::BatchStamp;
 use crate::record::Record;
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
@@ -368,8 +368,12 @@ impl QueueObserver for Jobs {
         self.tracker_of_controls(queue).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
     }
 
-    fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
-        self.context.schedule.reclaim(urgency)
+    fn reclaim_scheduled_jobs(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        is_included: &dyn Fn(&Log) -> bool,
+    ) -> (u64, Result<()>) {
+        self.context.schedule.reclaim(urgency, is_included)
     }
 
     fn give_up_outcomes(&self, scope: OutcomeScope, wanted_bytes: &dyn Fn() -> u64) -> Result<bool> {

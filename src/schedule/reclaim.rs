@@ -13,7 +13,8 @@ use super::schedule::Schedule;
 use super::slot::{hour_of, wheel_slot_of_hour};
 use crate::collections::SortedMap;
 use crate::error::Result;
-use crate::log::SpaceReclaimUrgency;
+use crate::log::{Log, SpaceReclaimUrgency};
+use crate::random::random_u64;
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -36,7 +37,12 @@ impl Schedule {
     }
 
     /// Removes obsolete entries, and returns the bytes freed and the first error. Waking a task must be deferred during the call.
-    pub(crate) fn reclaim(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>) {
+    /// An erasure visits only the slots that `is_included` accepts when their turn comes.
+    pub(crate) fn reclaim(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        is_included: &dyn Fn(&Log) -> bool,
+    ) -> (u64, Result<()>) {
         let (mut freed, mut outcome) = (0, Ok(()));
         let Ok(Some(topic)) = self.topic() else { return (freed, outcome) };
         let is_disk_full = self.topics.disk_space_reserve().is_disk_full(); // a rewrite may have lacked space
@@ -47,14 +53,22 @@ impl Schedule {
         self.slots_to_reclaim.lock().retain(|number, last| is_due(*last).then(|| slots.push(*number)).is_none());
         if urgency == SpaceReclaimUrgency::Erasure {
             slots = (0..topic.partition_count()).collect(); // an earlier process may have left obsolete entries in any
+            let start = random_u64() as usize % slots.len().max(1); // closes that run out of time must not omit the same slots
+            slots.rotate_left(start);
         }
         for slot in slots.into_iter().filter_map(|number| topic.partition(number).ok()) {
             // A slot that is not loaded, or has failed, stays as it is until the next open.
             if !slot.availability().loaded().is_ok_and(|log| log.check_not_failed().is_ok() && 0 < log.size()) {
                 continue;
             }
+            if urgency == SpaceReclaimUrgency::Erasure && !slot.log().is_ok_and(is_included) {
+                continue;
+            }
             let (bytes, last) = match self.reclaim_slot(slot, urgency) {
-                Ok(None) => continue,
+                Ok(None) => {
+                    slot.wake_all(); // the slot may have been synced
+                    continue;
+                }
                 Ok(Some(bytes)) => (bytes, Some(urgency)),
                 Err(error) => {
                     outcome = outcome.and(Err(error));
@@ -67,6 +81,14 @@ impl Schedule {
             slot.wake_all();
         }
         (freed, outcome)
+    }
+
+    /// Returns whether the slot of `id` has a cancellation of it, which outlasts the entry.
+    pub(super) fn has_cancellation(&self, id: ScheduledId) -> Result<bool> {
+        let Some(slot) = self.first_slot_of(id)? else { return Ok(false) };
+        let (offsets, mut marks) = (id.offset().max(slot.log_start()?)..slot.high_watermark()?, ScanReport::default());
+        for_each_record(&slot, offsets, &mut |entry| marks.add_marker(entry))?;
+        Ok(marks.cancelled.contains(&id))
     }
 
     /// Returns the bytes freed, or `None` if the slot has no entry that can be removed.
@@ -107,6 +129,6 @@ impl Schedule {
         }
         needed.push(read.next_offset..Offset::MAX);
         let freed = self.topics.remove_unneeded_records(slot, needed, urgency)?;
-        Ok(has_obsolete.then_some(freed))
+        Ok((has_obsolete || 0 < freed).then_some(freed))
     }
 }

@@ -294,7 +294,7 @@ impl Schedule {
     /// durable on return.
     pub(crate) fn cancel(&self, id: ScheduledId) -> Result<bool> {
         if !self.may_have_stored(id)? {
-            return Ok(false);
+            return self.has_cancellation(id);
         }
         let Some(write) = self.append_cancellation(id, false)? else { return Ok(false) };
         write.wait()?;

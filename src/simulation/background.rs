@@ -105,7 +105,7 @@ impl<'a> Background<'a> {
         engine.coordinator.expire_offsets(engine.config.get_offsets_retention())
     }
 
-    /// Runs all background tasks, in this order: timers, flush, tick, compaction, retention and offset expiry.
+    /// Runs all background tasks, in this order: timers, flush, tick, compaction, retention, and the expiry of producers and offsets.
     ///
     /// # Errors
     ///
@@ -117,6 +117,7 @@ impl<'a> Background<'a> {
         self.tick();
         self.compact();
         let retention = self.enforce_retention().map(drop);
+        self.0.engine().topics.expire_producers(self.0.engine().config.get_producer_id_expiration());
         retention.and(self.expire_offsets())
     }
 

@@ -45,6 +45,9 @@ impl Tracker {
             if self.context.record_if_reset(&partition)? {
                 let _ = self.on_jobs_lost();
             }
+            if let Ok(Some(share)) = self.share_of(&partition) {
+                let _ = share.withdraw_gaps(); // the gaps otherwise count as jobs until a worker passes them
+            }
         }
         let has_index = self.lock().is_index_declared();
         // A missed occurrence has the position and the age of a lost job, so its success must be stored.

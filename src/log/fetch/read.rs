@@ -605,7 +605,17 @@ impl Log {
     /// if the fetch is known to contain no transactional batch.
     ///
     /// Returns `None` if a fetched segment of `view` has been deleted or replaced, and the caller must then fetch again.
-    pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
+    pub(in crate::log) fn apply_read_committed(
+        &self,
+        mut fetched: Fetched,
+        view: &SegmentList,
+    ) -> Result<Option<Fetched>> {
+        // The transactions of another process may have begun before this fetch.
+        if self.is_written_by_other_process()
+            && (self.aborted_transactions.has_searched_for_open_transactions() || fetched.has_transaction())
+        {
+            fetched.last_stable_offset = fetched.last_stable_offset.min(self.last_stable_offset()?);
+        }
         let is_plain = !self.is_written_by_other_process()
             && self.open_transactions.has_no_transactional_batch_from(fetched.offset());
         if is_plain || !fetched.has_transaction() {

@@ -94,7 +94,7 @@ impl Log {
         if !is_due || self.fatal_error.get().is_some() || self.is_closed() {
             return Ok(());
         }
-        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::Synced)
+        self.checkpoint_now()
     }
 
     /// Returns whether synced records lie after the recovery point, where recovery can take damage for a torn write.

@@ -30,6 +30,10 @@ impl TransactionTracker {
         !self.scans.lock().is_empty()
     }
 
+    pub(in crate::log) fn has_searched_for_open_transactions(&self) -> bool {
+        self.complete_scan.lock().is_some()
+    }
+
     /// Returns the first offset of the oldest open transaction. Ignores transactions that were imported from another writer such as Kafka.
     pub(in crate::log) fn oldest_open_transaction_offset(&self, log: &Log) -> Result<Option<Offset>> {
         let mut complete_scan = self.complete_scan.lock();

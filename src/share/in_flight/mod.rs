@@ -439,6 +439,23 @@ impl InFlightRecords {
         }
     }
 
+    /// Registers the retries from `from` on that need no key because they have no turn, up to `count` runs or the first other
+    /// unfinished record. Returns the offset after them.
+    pub(super) fn register_retries_without_turn(&mut self, mut from: Offset, count: usize) -> Offset {
+        if self.key_ordering.retries_keep_their_turn() {
+            return from;
+        }
+        for _ in 0..count {
+            let Some((first, last)) = self.first_unfinished_range_from(from) else { break };
+            if self.delayed.runs().find(first).is_none() || self.is_any_deferred(first, last) {
+                break;
+            }
+            self.unblock_keys(first, last); // the limit may just have been raised
+            from = last + 1;
+        }
+        from
+    }
+
     /// Blocks the records that could start although their key is at its limit. Call it once all keys are registered.
     pub(super) fn enforce_key_concurrency(&mut self) {
         let mut ordering = std::mem::take(&mut self.key_ordering);

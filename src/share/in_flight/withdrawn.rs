@@ -2,6 +2,9 @@
 //!
 //! A withdrawn record is archived at once if it waits below the end offset. Otherwise it is archived when its delivery
 //! ends without success, or when it would be delivered next. The state log does not store the mark.
+//! The log need not keep such a record until then, because a gap is never delivered either.
+
+use std::ops::Range;
 
 use super::runs::{AcquiredOffsetRun, PendingChange, due_time};
 use super::{DeliveryRange, DeliveryTime, InFlightRecords, ReadPlan, StateAfterDelivery, StateChange};
@@ -104,6 +107,20 @@ impl InFlightRecords {
                 signals_handler && self.acquired.find(offset).is_some() || self.is_handler_signalled(offset);
             self.marks.withdrawn.overwrite(offset, ValueRun { last: offset, value: signals_handler });
         }
+    }
+
+    /// Withdraws offsets that have no records, and that no delivery has passed.
+    pub(in crate::share) fn withdraw_gap(&mut self, gap: Range<Offset>) {
+        let first = gap.start.max(self.end);
+        if first < gap.end {
+            self.marks.withdrawn.overwrite(first, ValueRun { last: gap.end - 1, value: false });
+        }
+    }
+
+    /// Returns the first `count` ranges of withdrawn records from `from` on that no delivery has passed.
+    pub(in crate::share) fn withdrawn_ranges_ahead(&self, from: Offset, count: usize) -> Vec<Range<Offset>> {
+        let offsets = from.max(self.end)..Offset::MAX;
+        self.marks.withdrawn.clipped_to(&offsets).take(count).map(|(first, run)| first..run.last + 1).collect()
     }
 
     /// Returns the first withdrawn offset from `first` to `last`.
@@ -214,6 +231,10 @@ impl InFlightRecords {
 
     pub(super) fn is_deferred(&self, offset: Offset) -> bool {
         self.marks.deferred.contains(&offset)
+    }
+
+    pub(super) fn is_any_deferred(&self, first: Offset, last: Offset) -> bool {
+        self.marks.deferred.range(first..).next().is_some_and(|offset| *offset <= last)
     }
 
     /// Drops the mark that says that the record at `offset` was deferred, because it is being delivered.

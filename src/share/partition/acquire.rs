@@ -120,6 +120,10 @@ impl SharePartition {
             let next = {
                 let mut state = self.state.lock();
                 self.advance_to_log_start(&mut state)?;
+                let after_retries = state.in_flight.register_retries_without_turn(from, MAX_RECORD_KEYS_PER_READ.get());
+                if std::mem::replace(&mut from, after_retries) < after_retries {
+                    continue;
+                }
                 state.in_flight.first_unfinished_range_from(from)
             };
             let Some((first, _)) = next else {

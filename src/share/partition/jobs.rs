@@ -12,11 +12,14 @@ use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
 use crate::share::state::record::Update;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, count_rare_path};
-use crate::topic::PendingWrite;
+use crate::topic::{FetchOptions, PendingWrite};
 use crate::types::{MissCause, Offset};
 
 /// The number of runs in one state that a pass over all records visits under one lock.
 const RUNS_PER_LOCK: Cap<usize> = Cap::new(1024, 1);
+
+/// The size of a read in the search for gaps. The last one may end far beyond them.
+const GAP_FETCH_BYTES: usize = 64 << 10;
 
 /// Whether the handler of a delivery should continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +122,47 @@ impl SharePartition {
             start = next;
         }
         ranges
+    }
+
+    /// Returns the parts of `offsets` without the withdrawn records that no delivery has passed, of which it omits at most `count` ranges.
+    pub(in crate::share) fn without_withdrawn_records(
+        &self,
+        offsets: Range<Offset>,
+        count: usize,
+    ) -> Vec<Range<Offset>> {
+        let (mut parts, mut start) = (Vec::new(), offsets.start);
+        for _ in 0..count.div_ceil(RUNS_PER_LOCK.get()) {
+            let withdrawn = self.state.lock().in_flight.withdrawn_ranges_ahead(start, RUNS_PER_LOCK.get());
+            if withdrawn.is_empty() {
+                break;
+            }
+            for range in withdrawn {
+                parts.extend((start < range.start).then_some(start..range.start));
+                start = range.end;
+            }
+        }
+        parts.push(start..offsets.end);
+        parts
+    }
+
+    /// Keeps the removed records that no worker has passed out of the backlog. An unreadable batch ends the search.
+    pub(crate) fn withdraw_gaps(&self) -> Result<()> {
+        let end = self.partition.log()?.offset_gaps_allowed_below().min(self.partition.high_watermark()?);
+        let mut next = self.end_offset().max(self.partition.log_start()?);
+        while next < end {
+            let records = self.partition.fetch(next, &FetchOptions::new().max_bytes(GAP_FETCH_BYTES))?.decode(true)?;
+            if records.next_offset() <= next {
+                break;
+            }
+            let mut state = self.lock_state_if_open()?;
+            for offset in records.iter().map(|record| record.offset()) {
+                state.in_flight.withdraw_gap(next..offset);
+                next = offset + 1;
+            }
+            state.in_flight.withdraw_gap(next..records.next_offset());
+            next = records.next_offset();
+        }
+        Ok(())
     }
 
     /// Makes the retries within `offsets` due now, and returns their number. That is durable on return. The caller must hold no lock.

@@ -23,7 +23,7 @@ pub use wait::{Wait, WaitReason};
 
 use super::SharePartition;
 use crate::error::Result;
-use crate::log::SpaceReclaimUrgency;
+use crate::log::{Log, SpaceReclaimUrgency};
 use crate::record::{Headers, Record};
 use crate::sync::Arc;
 use crate::topic::{OutcomeScope, Partition, PendingWrite};
@@ -116,7 +116,11 @@ pub(crate) trait QueueObserver: Send + Sync {
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;
 
     /// Frees the space of scheduled jobs that will never run. Returns the bytes freed, and the first error. Wakers are deferred.
-    fn reclaim_scheduled_jobs(&self, urgency: SpaceReclaimUrgency) -> (u64, Result<()>);
+    fn reclaim_scheduled_jobs(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        is_included: &dyn Fn(&Log) -> bool,
+    ) -> (u64, Result<()>);
 
     /// Implements [`QueueSpace::give_up_outcomes`](crate::topic::QueueSpace::give_up_outcomes).
     fn give_up_outcomes(&self, scope: OutcomeScope, wanted_bytes: &dyn Fn() -> u64) -> Result<bool>;

@@ -136,13 +136,13 @@ impl LogHistory {
         has_enough_bytes || self.finds_tombstone(log) && (SHORT_REST <= rest || !self.can_rely_on_gain(log, shortage))
     }
 
-    /// Returns whether the record that lacks space is of the usual size, so that the expected gain can stand in for a compaction.
+    /// Returns whether the expected gain is so small that it can stand in for a compaction. The sizes of the deleted records are
+    /// unknown, so each tombstone counts at least as much as the record that lacks space.
     fn can_rely_on_gain(&mut self, log: &Log, shortage: Shortage) -> bool {
         let Shortage::Store { wanted_bytes, .. } = shortage else { return false };
         let (record_bytes, size) = (log.bytes_per_compacted_record(), log.size());
-        let gain = self.tombstone_count.saturating_mul(record_bytes);
-        let can_rely =
-            EXPECTED_GAIN_LOG_BYTES_MIN <= size && 0 < gain && gain < size / 64 && wanted_bytes <= 2 * record_bytes;
+        let gain = self.tombstone_count.saturating_mul(record_bytes.max(wanted_bytes));
+        let can_rely = EXPECTED_GAIN_LOG_BYTES_MIN <= size && 0 < record_bytes && gain < size / 64;
         self.expected_gain = if can_rely { gain } else { 0 };
         can_rely
     }

@@ -57,6 +57,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between two retention checks that remove all finished data from the files. Each rewrites at most the live data.
 const ERASURE_INTERVAL: Cap<Duration> = Cap::new(Duration::from_secs(7 * 24 * 3600), Duration::from_secs(3));
 
+/// A backlog counts as moving while the deletions of its records are at most this far apart.
+const DELETION_PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// An attempt to give up outcomes may find an earlier compaction unfinished, or free less than it has estimated.
 const OUTCOME_ROUNDS_MAX: usize = 3;
 
@@ -142,6 +145,21 @@ struct SearchHistory {
     /// The time of the last search if it has freed too little, and the counts of changes to the logs and the topics that it has seen.
     last_search: Option<(Instant, [u64; 2])>,
     compaction_requests: CompactionRequests,
+    /// The store's count of deletions at the last search.
+    deletion_count: u64,
+    /// The times of the last two searches that have found new deletions, the later one last.
+    deletions_seen_at: [Option<Instant>; 2],
+}
+
+impl SearchHistory {
+    /// Notes the store's count of deletions, and returns whether more of them are to be expected soon.
+    fn expects_deletions(&mut self, count: u64, now: Instant) -> bool {
+        if std::mem::replace(&mut self.deletion_count, count) != count {
+            self.deletions_seen_at = [self.deletions_seen_at[1], Some(now)];
+        }
+        let [Some(earlier), Some(later)] = self.deletions_seen_at else { return false };
+        later <= earlier + DELETION_PAUSE_MAX && now <= later + DELETION_PAUSE_MAX
+    }
 }
 
 impl SpaceReclaimer {
@@ -407,8 +425,10 @@ impl Topics {
         self.current_time_for_retention(); // passes the current expiry time to the logs
         let expires_by_age = is_for_writer || reclaimer.has_checked_retention.load(Ordering::Relaxed);
         self.delete_expired_segments(&partitions, expires_by_age, &mut changed);
+        let is_moving = history.expects_deletions(usage.deletion_count(), now);
         if !has_enough() {
-            self.trim_logs(&partitions, bytes_to_keep, &mut changed);
+            let tolerated_bytes = if is_moving { self.tolerated_deleted_bytes(bytes_to_keep) } else { 0 };
+            self.trim_logs(&partitions, bytes_to_keep, tolerated_bytes, &mut changed);
         }
         if !has_enough() {
             self.request_compactions(
@@ -438,7 +458,13 @@ impl Topics {
         }
     }
 
-    fn trim_logs(&self, partitions: &[Arc<Partition>], bytes_to_keep: u64, changed: &mut Vec<Arc<Partition>>) {
+    fn trim_logs(
+        &self,
+        partitions: &[Arc<Partition>],
+        bytes_to_keep: u64,
+        tolerated_bytes: u64,
+        changed: &mut Vec<Arc<Partition>>,
+    ) {
         let by_size = self.reclaimer().applies_retention();
         let gain_of = |partition: &Arc<Partition>| partition.log().map_or(0, |log| log.trimmable_bytes(by_size));
         // The owners of internal topics expect no offset gaps in them.
@@ -448,7 +474,7 @@ impl Topics {
         let is_all_deleted =
             gains.iter().all(|(gain, it)| it.log().is_ok_and(|log| log.trimmable_bytes(false) == *gain));
         let total_gain: u64 = gains.iter().map(|(gain, _)| gain).sum();
-        if is_all_deleted && total_gain <= self.tolerated_deleted_bytes(bytes_to_keep) {
+        if is_all_deleted && total_gain <= tolerated_bytes {
             return;
         }
         for (_, partition) in gains.into_iter().take_while(|_| bytes_to_keep < self.disk_usage().bytes()) {
@@ -544,23 +570,30 @@ impl Topics {
     pub(crate) fn enforce_retention_until(&self, deadline: Option<Instant>) -> (u64, Result<()>) {
         let reclaimer = self.reclaimer();
         reclaimer.has_checked_retention.store(true, Ordering::Relaxed);
-        let erases = ERASURE_INTERVAL.get() <= self.time_since_erasure();
-        let urgency = if erases { SpaceReclaimUrgency::Erasure } else { SpaceReclaimUrgency::Routine };
-        let (finished, freeing) = reclaimer
-            .queues()
-            .map_or((0, Ok(())), |queues| queues.delete_finished_records(urgency, &|_| self.is_before(deadline)));
+        let (finished, freeing) = self.delete_finished_records_until(SpaceReclaimUrgency::Routine, deadline);
         let released = self.delete_released_records();
         let (removed, deleting) = self.apply_retention(self.all_partitions(), deadline);
-        let erased = if erases { self.erase_deleted_records(deadline) } else { 0 };
+        // An erasure comes last, because it may take all the time that a close has.
+        let is_erasure_due = ERASURE_INTERVAL.get() <= self.time_since_erasure();
+        let (erased, erasing) = if is_erasure_due { self.erase(deadline) } else { (0, Ok(())) };
         self.layout.open_files.forget_dropped();
-        (finished + released + removed + erased, freeing.and(deleting))
+        (finished + released + removed + erased, freeing.and(deleting).and(erasing))
     }
 
-    /// Completes an erasure with the records below the start of each log, unless `deadline` passes. Returns the bytes freed.
-    fn erase_deleted_records(&self, deadline: Option<Instant>) -> u64 {
+    fn delete_finished_records_until(
+        &self,
+        urgency: SpaceReclaimUrgency,
+        deadline: Option<Instant>,
+    ) -> (u64, Result<()>) {
+        let queues = self.reclaimer().queues();
+        queues.map_or((0, Ok(())), |queues| queues.delete_finished_records(urgency, &|_| self.is_before(deadline)))
+    }
+
+    /// Removes all finished jobs, and the records below the start of each log, unless `deadline` passes. Returns the bytes freed.
+    fn erase(&self, deadline: Option<Instant>) -> (u64, Result<()>) {
+        let (mut freed, outcome) = self.delete_finished_records_until(SpaceReclaimUrgency::Erasure, deadline);
         let mut partitions = self.all_partitions();
         partitions.retain(|partition| !is_internal(partition.name().topic())); // their owners erase them
-        let mut freed = 0;
         for partition in partitions.iter().take_while(|_| self.is_before(deadline)) {
             let erase = || partition.log()?.erase_deleted_records(self.layout.clock.now());
             let erased = self.try_to_free(partition, "erase the deleted records", erase);
@@ -570,7 +603,7 @@ impl Topics {
         if self.is_before(deadline) && !self.reclaimer().queues().is_some_and(|queues| queues.has_omitted_queues()) {
             self.record_erasure();
         }
-        freed
+        (freed, outcome)
     }
 
     /// Deletes the finished jobs of the queues that keep none. That needs no delay after the open.
