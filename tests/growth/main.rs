@@ -3,7 +3,7 @@
 //! Each row runs healthy, during an outage and in a full store, on the simulated clock and disk. The check compares counts between a
 //! run, one with ten times the load, and one that lasts ten times as long. It also searches the files for finished data.
 
-#![cfg(all(target_os = "linux", feature = "cron", not(thalweg_portable)))]
+#![cfg(all(target_os = "linux", feature = "cron", feature = "_scheduler", not(thalweg_portable)))]
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 /// Defines a test for each row.

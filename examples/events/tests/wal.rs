@@ -6,6 +6,7 @@ mod child;
 use child::{directory_of_child, numbers_after, run_and_kill};
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the child process deletes by the system clock")]
 fn every_committed_change_is_applied_once_despite_kills() {
     if let Some(directory) = directory_of_child() {
         return super::run(&directory, u32::MAX).unwrap();

@@ -35,7 +35,7 @@ const CRITICAL_FREED_BYTES_MIN: Cap<u64> = Cap::new(1024, 64);
 /// durable state.
 #[derive(Clone, Debug)]
 pub(crate) struct UnfinishedJobOffsets {
-    /// The ranges of unfinished offsets. They are sorted, disjoint and not adjacent.
+    /// The ranges of unfinished offsets. They are sorted, disjoint and not adjacent. An empty one only holds the log start.
     ranges: Arc<[Range<Offset>]>,
     /// How often a share group had started or been reset on the log when `ranges` was computed. If
     /// [`Log::share_group_reset_count`] now returns a different number, `ranges` is outdated.

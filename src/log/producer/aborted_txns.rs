@@ -20,7 +20,6 @@ use std::ops::Range;
 
 use crate::collections::{SharedSort, SortedSet};
 #[cfg(feature = "server")]
-use crate::error::Result;
 use crate::log::fetch::read::Fetched;
 use crate::record::{Batch, Batches, Compression, ControlType, Malformed, RecordIter};
 use crate::types::Offset;
@@ -147,7 +146,7 @@ impl Fetched {
     ///
     /// `CorruptRecord` if the very first batch has an unknown outcome.
     #[cfg(feature = "server")]
-    pub(crate) fn bytes_before_undecided_transaction(&self) -> Result<usize> {
+    pub(crate) fn bytes_before_undecided_transaction(&self) -> crate::error::Result<usize> {
         if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unreadable.is_empty()) {
             let mut len = 0;
             for batch in self.raw_batches() {
@@ -178,7 +177,7 @@ impl Fetched {
 /// Returns the type of a control batch, such as commit or abort, or `None` if compaction has removed its only record.
 /// The checksum is verified regardless of `check.crcs`, because a corrupt marker would change the outcome of a whole
 /// transaction.
-pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Option<ControlType>, Malformed> {
+pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> Result<Option<ControlType>, Malformed> {
     batch.verify_crc()?;
     if batch.compression()? != Compression::None {
         return Err(Malformed::BadControl); // control batches are never compressed
@@ -188,7 +187,7 @@ pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Opti
 }
 
 /// Like [`read_marker`], for a batch that is known to be valid.
-pub(in crate::log) fn type_of_valid_marker(batch: &Batch<'_>) -> std::result::Result<Option<ControlType>, Malformed> {
+pub(in crate::log) fn type_of_valid_marker(batch: &Batch<'_>) -> Result<Option<ControlType>, Malformed> {
     let record = RecordIter::new(*batch, batch.records_bytes()).next();
     record.map(|record| ControlType::from_key(record.key().unwrap_or_default())).transpose()
 }

@@ -124,7 +124,9 @@ impl SharePartition {
         ranges
     }
 
-    /// Returns the parts of `offsets` without the withdrawn records that no delivery has passed, of which it omits at most `count` ranges.
+    /// Returns the parts of `offsets` without the withdrawn records that no delivery has passed, of which it omits about `count` ranges.
+    ///
+    /// The first part may be empty. It keeps the log start from passing those records, which would be reported as missed.
     pub(in crate::share) fn without_withdrawn_records(
         &self,
         offsets: Range<Offset>,
@@ -137,7 +139,7 @@ impl SharePartition {
                 break;
             }
             for range in withdrawn {
-                parts.extend((start < range.start).then_some(start..range.start));
+                parts.push(start..range.start);
                 start = range.end;
             }
         }

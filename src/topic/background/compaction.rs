@@ -372,7 +372,7 @@ impl Topics {
             let synced = rolled.and_then(|end| partition.sync_to(end));
             if partition.log().is_err() { Ok(()) } else { synced } // the topic was deleted, or is unavailable
         };
-        let partitions = self.compacted_partitions().into_iter().filter(|it| !is_internal(it.name().topic()));
+        let partitions = self.compacted_partitions().filter(|it| !is_internal(it.name().topic()));
         partitions.map(|partition| roll(&partition)).fold(Ok(()), Result::and)
     }
 

@@ -73,9 +73,27 @@ fn cancelled_jobs_behind_a_waiting_one_are_erased_and_never_counted() {
 
         w = w.restart(restart);
         assert_eq!(w.q.len().unwrap(), 3, "{restart:?}");
-        assert!(!ids.into_iter().any(|id| matches!(w.status(id), JobStatus::Done { .. } | JobStatus::Waiting { .. })));
+        assert!(!ids.into_iter().any(|id| matches!(w.status(id), JobStatus::Done { .. } | JobStatus::Waiting)));
         assert_eq!(w.run_all(), ["first", "second", "third"]);
         assert_eq!(w.q.len().unwrap(), 0);
+    }
+}
+
+#[test]
+fn erased_job_that_is_next_in_turn_is_not_reported_as_missed() {
+    let mut w = World::new();
+    w.push("first");
+    w.q.cancel(w.push("secret")).unwrap();
+    w.take().end(End::Accept).wait().unwrap();
+    for _ in 0..14 {
+        w.advance(DAY);
+        Background::of(&w.broker).run().unwrap();
+    }
+    assert!(!has_secret(&w.data()));
+    for _ in 0..2 {
+        assert_eq!(w.q.len().unwrap(), 0);
+        assert!(w.broker.stats().missed_records.is_empty());
+        w = w.restart(Restart::Close);
     }
 }
 

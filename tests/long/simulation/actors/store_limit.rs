@@ -183,7 +183,10 @@ impl Actors<'_> {
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
                 let may_await_topic = self.process.models().logs.topics.may_lack(topic, start);
                 let freed_bytes = after.appended_bytes.wrapping_sub(after.bytes);
-                let fits_in_reserve = || is_tombstone && self.process.models().space.admit_tombstone(freed_bytes);
+                // Tombstones whose writes have failed use none of the reserve.
+                let is_below_ceiling = after.bytes <= limit + limit / 16;
+                let fits_in_reserve =
+                    || is_tombstone && (self.process.models().space.admit_tombstone(freed_bytes) || is_below_ceiling);
                 // Any write to a nearly empty topic may then be that of a handler.
                 let may_seem_follow_up = has_reached("a handler behind `take` finds the store full");
                 assert!(
