@@ -61,7 +61,7 @@ impl Schedule {
             if !slot.availability().loaded().is_ok_and(|log| log.check_not_failed().is_ok() && 0 < log.size()) {
                 continue;
             }
-            if urgency == SpaceReclaimUrgency::Erasure && !slot.log().is_ok_and(is_included) {
+            if urgency == SpaceReclaimUrgency::Erasure && !slot.availability().loaded().is_ok_and(is_included) {
                 continue;
             }
             let (bytes, last) = match self.reclaim_slot(slot, urgency) {

@@ -7,9 +7,12 @@ use crate::workload::{Basis, Condition, Load, Row};
 
 const FACTOR: u64 = 10;
 
+/// The writes of an item of this size are mostly its own bytes, so a full store may not add as much as two copies of it.
+pub(crate) const LARGE_ITEM_BYTES: usize = 4000;
+
 /// Fails if a cost per item doubles, if a level quantity grows, or if finished data stays.
 pub(crate) fn check<L: Load>(row: Row<L>) {
-    let small = Size { items_per_day: if is_long_search() { 200 } else { 40 }, days: 28 };
+    let small = Size { items_per_day: if is_long_search() { 200 } else { row.items_per_day }, days: 28 };
     let large = Size { items_per_day: FACTOR * small.items_per_day, ..small };
     let long = Size { days: FACTOR as u32 * small.days, ..small };
     let (mut faults, mut writes_with_room) = (Vec::new(), 0);
@@ -25,14 +28,17 @@ pub(crate) fn check<L: Load>(row: Row<L>) {
         found.extend(compare(&base, &longer, Basis::History, &|_, _| true));
         for (size, outcome) in [(small, &base), (large, &larger), (long, &longer)] {
             found.extend(outcome.faults.iter().map(|fault| format!("with {size:?}, {fault}")));
-            if condition != Condition::Outage && outcome.accepted < 7 * size.items_per_day {
+            // A store may refuse items only if the live data grows with the load.
+            let accepted_min = size.items_per_day * if row.store_days == 0 { 14 } else { 7 };
+            if condition != Condition::Outage && outcome.accepted < accepted_min {
                 found.push(format!("with {size:?}, the store accepts only {} items in two weeks", outcome.accepted));
             }
         }
         let writes = larger.counts[&(STEADY_STATE, Count::WrittenBytes)].1 / larger.accepted.max(1);
+        let extra_writes_max = (3 * writes_with_room / 4).min(3 * row.item_bytes.max(LARGE_ITEM_BYTES) as u64 / 2);
         match condition {
             Condition::Healthy => writes_with_room = writes,
-            Condition::FullStore if 7 * writes_with_room < 4 * writes => {
+            Condition::FullStore if writes_with_room + extra_writes_max < writes => {
                 found.push(format!("an item writes {writes} bytes, and {writes_with_room} if the store has room"));
             }
             _ => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thalweg::{AutoOffsetReset, CleanupPolicy, Consumer, ConsumerConfig, FetchOptions, IsolationLevel, Producer};
 use thalweg::{ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::check::check;
+use crate::check::{LARGE_ITEM_BYTES, check};
 use crate::workload::{Basis, DAY, FirstCall, Load, Row, World};
 
 const KEYS: u64 = 8;
@@ -157,7 +157,7 @@ impl Load for Topic {
 
 /// A store below 2 MiB has segments of more than a sixteenth of its size, and must trim them.
 const fn spool(topic: Topic) -> Row<Topic> {
-    Row { item_bytes: 4000, ..Row::new(topic) }
+    Row { item_bytes: LARGE_ITEM_BYTES, ..Row::new(topic) }
 }
 
 const fn table(topic: Topic) -> Row<Topic> {
@@ -170,7 +170,7 @@ rows! {
     archive: Row { lifetime_days: None, ..Row::new(ARCHIVE) };
     archive_of_transactions: Row { lifetime_days: None, ..Row::new(Topic { has_transactions: true, ..ARCHIVE }) };
     compaction: table(TABLE);
-    compaction_of_transactions: Row { item_bytes: 20, ..table(Topic { has_transactions: true, ..TABLE }) };
+    compaction_of_transactions: Row { item_bytes: 20, items_per_day: 80, ..table(Topic { has_transactions: true, ..TABLE }) };
     compaction_with_a_replica: Row { has_replica: true, lifetime_days: Some(4), ..table(TABLE) };
     released_spool: spool(SPOOL);
     deleted_spool: spool(Topic { progress: Progress::Delete, ..SPOOL });

@@ -32,7 +32,9 @@ pub(crate) enum Condition {
 pub(crate) struct Row<L> {
     pub(crate) load: L,
     pub(crate) item_bytes: usize,
-    /// The limit of a full store, in days of load.
+    /// The load of the smallest run in the gate.
+    pub(crate) items_per_day: u64,
+    /// The limit of a full store, in days of load. It is 0 if the live data does not depend on the load.
     pub(crate) store_days: u64,
     /// The number of days for which the application needs an item, unless there is an outage. `None` keeps it for ever.
     pub(crate) lifetime_days: Option<u32>,
@@ -41,7 +43,7 @@ pub(crate) struct Row<L> {
 
 impl<L> Row<L> {
     pub(crate) const fn new(load: L) -> Self {
-        Row { load, item_bytes: 300, store_days: 2, lifetime_days: Some(1), has_replica: false }
+        Row { load, item_bytes: 300, items_per_day: 40, store_days: 2, lifetime_days: Some(1), has_replica: false }
     }
 }
 

@@ -272,9 +272,12 @@ fn read_committed_fetch_fails_if_the_transaction_marker_may_be_corrupt() {
     let responses = [0, 2, 4].map(|offset| {
         let response =
             fetched(writer.wire.round_trip(12, &k::FetchRequestData { isolation_level: 1, ..fetch("t", offset) }));
-        (Code::from(response.error_code), response.records.unwrap().len())
+        let aborted = response.aborted_transactions.iter().flatten().map(|it| it.first_offset).collect::<Vec<_>>();
+        (Code::from(response.error_code), response.records.unwrap().len(), aborted)
     });
-    assert_eq!(responses, [(Code::None, ends[0]), (Code::CorruptMessage, 0), (Code::CorruptMessage, 0)]);
+    // The last transaction has a marker of its own, so the damage does not affect it.
+    let after_damage = (Code::None, ends[2] - ends[1], vec![4]);
+    assert_eq!(responses, [(Code::None, ends[0], vec![]), (Code::CorruptMessage, 0, vec![]), after_damage]);
 }
 
 #[test]

@@ -16,7 +16,8 @@ use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, ver
 use crate::entries::{CHECKPOINT_FILE, topic_file_name};
 use crate::error::{Error, Result};
 use crate::log::{
-    Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan, is_explained_by_power_cut,
+    Checkpoint, DamageClassifier, DamageKind, DamageLocation, LeaderEpochs, MissingSegment, SwapRecoveryPlan,
+    is_explained_by_power_cut,
 };
 use crate::segment::{
     ExpectedOffsets, SegmentEnd, SegmentFile, file_names, has_valid_batch_after_damage, open_segment_file, scan,
@@ -372,21 +373,42 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(self.check_plan_against_checkpoint(log_scan, cut, true));
         }
         let truncated = self.is_already_truncated_as_requested(log_scan)?;
-        Ok(self
-            .plan_for_damaged_log_end(log_scan)
-            .and_then(|plan| self.check_plan_against_checkpoint(log_scan, plan, truncated)))
+        let is_left_to_open = self.is_damage_truncated_by_open(log_scan).map_err(|error| {
+            self.io_error("search for intact batches", &self.segment_path(log_scan.last_segment), error)
+        })?;
+        let plan = if is_left_to_open { Some(RepairPlan::Keep) } else { self.plan_for_damaged_log_end(log_scan) };
+        Ok(plan.and_then(|plan| self.check_plan_against_checkpoint(log_scan, plan, truncated)))
+    }
+
+    /// Returns whether the next open truncates the log at its damage. It does not if that would remove intact batches after a corrupt one.
+    fn is_damage_truncated_by_open(&self, log_scan: &LogScan) -> io::Result<bool> {
+        let (Some((found, _)), end) = (&log_scan.damage, log_scan.end) else { return Ok(false) };
+        let is_last = log_scan.last_segment + 1 == self.segments.len();
+        let location = self.damage_classifier().locate_damage(end.offset, is_last);
+        if !self.is_scanned_by_recovery(log_scan.last_segment)
+            || !DamageClassifier::is_truncated_on_open(*found, location)
+        {
+            return Ok(false);
+        }
+        if location != DamageLocation::AfterRecoveryPoint || *found == DamageKind::Gap {
+            return Ok(true);
+        }
+        let (base, len) = self.segments.get(log_scan.last_segment).copied().unwrap_or_default();
+        let file = open_segment_file(self.disk(), self.dir, base)?;
+        let has_later_batch = has_valid_batch_after_damage(
+            &*file,
+            end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX),
+            base,
+            end.offset,
+        )?;
+        let hides_batches =
+            if *found == DamageKind::Damaged { has_later_batch || !is_last } else { has_later_batch && !is_last };
+        Ok(!hides_batches
+            || self.context.directory.may_have_lost_unsynced_writes && is_explained_by_power_cut(&*file, end)?)
     }
 
     fn plan_for_damaged_log_end(&mut self, log_scan: &LogScan) -> Option<RepairPlan> {
         let Some((found, damage)) = &log_scan.damage else { return Some(RepairPlan::Keep) };
-        let location = self
-            .damage_classifier()
-            .locate_damage(log_scan.end.offset, log_scan.last_segment + 1 == self.segments.len());
-        if self.is_scanned_by_recovery(log_scan.last_segment)
-            && DamageClassifier::is_truncated_on_open(*found, location)
-        {
-            return Some(RepairPlan::Keep); // recovery truncates it on the next open
-        }
         let reason = format!("{damage}, at byte {} and offset {}", log_scan.end.file_pos, log_scan.end.offset);
         if self.context.options.cut_damage {
             return Some(RepairPlan::Truncate { segment: log_scan.last_segment, end: log_scan.end, reason });

@@ -459,11 +459,14 @@ impl PartitionCheck<'_> {
                 let is_unwritten = may_be_power_cut && is_explained_by_power_cut(file, scan.end())?;
                 let is_corrupt = !is_truncated || found == Some(DamageKind::Damaged) && !is_unwritten;
                 self.verification.has_unreadable_batches |= is_corrupt;
+                // An open leaves a corrupt batch alone if intact ones follow it.
+                let hides_batches = next.is_some() || next_intact.is_some() && damage != Damage::Torn;
+                let is_kept = is_corrupt && hides_batches && location == DamageLocation::AfterRecoveryPoint;
                 let mut what = if is_unwritten {
                     format!(
                         "a batch is incompletely written, as after a power cut; the next open truncates {bytes} bytes"
                     )
-                } else if is_truncated {
+                } else if is_truncated && !is_kept {
                     format!("{damage}; the next open truncates {bytes} bytes")
                 } else {
                     format!("{damage}; the remaining {bytes} bytes of the segment cannot be read")

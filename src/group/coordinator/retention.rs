@@ -56,7 +56,8 @@ pub(super) fn is_mirror_to_cluster(group: &str) -> bool {
     group.starts_with(crate::topic::MIRROR_PREFIX) && group.contains('@')
 }
 
-#[cfg(all(test, feature = "kafka"))]
+#[cfg(feature = "kafka")]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::broker::Broker;

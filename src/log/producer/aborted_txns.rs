@@ -19,7 +19,6 @@
 use std::ops::Range;
 
 use crate::collections::{SharedSort, SortedSet};
-#[cfg(feature = "server")]
 use crate::log::fetch::read::Fetched;
 use crate::record::{Batch, Batches, Compression, ControlType, Malformed, RecordIter};
 use crate::types::Offset;

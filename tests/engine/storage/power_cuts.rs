@@ -12,7 +12,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{Random, in_virtual_time, tp, values_before_error, values_by_offset};
+use crate::support::{Random, in_virtual_time, tp, values_before_error};
 
 /// Sends records with mixed durability while the topic's settings change and the broker restarts. Then simulates power
 /// cuts, and runs the offline tools and recovery on each result.
@@ -160,7 +160,9 @@ fn search_random_power_cuts() {
                     continue;
                 }
                 let found = opened.partition(&tp(partition as i32)).unwrap();
-                let found = values_by_offset(&found);
+                let (found, outcome) = values_before_error(&found);
+                // Without the checkpoint, nothing shows that a torn segment before the last one was never synced.
+                assert!(outcome.is_ok() || number % 3 == 1, "seed {seed}, {cut}: {outcome:?}");
                 assert!(
                     found.len() as i64 >= due[partition],
                     "seed {seed}, {cut}, variant {}: {} of {} records in partition {partition}: {:?}",
