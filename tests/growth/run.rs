@@ -124,7 +124,7 @@ impl<L: Load> Run<L> {
         let heap_bytes = heap_bytes.wrapping_sub(Count::HeapBytes.total());
         self.outcome.counts.insert((STEADY_STATE, Count::HeapBytes), (self.basis_of_state(), heap_bytes));
         disk.restart();
-        self.measure("an open after a kill", L::OPEN, |run| run.open(disk, day))
+        self.measure("an open after a kill", self.row.open_basis, |run| run.open(disk, day))
     }
 
     fn offer(&mut self, handles: &mut L::Handles, world: &World, count: u64) {
@@ -158,7 +158,7 @@ impl<L: Load> Run<L> {
         for (name, basis, call) in L::FIRST_READS.iter().chain(writes) {
             let World { broker, disk, day, .. } = world;
             broker.close().unwrap();
-            world = self.measure("an open after a close", L::OPEN, |run| run.open(disk, day));
+            world = self.measure("an open after a close", self.row.open_basis, |run| run.open(disk, day));
             self.measure(name, *basis, |run| call(&run.row.load, &world));
         }
         world

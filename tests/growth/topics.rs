@@ -170,7 +170,8 @@ rows! {
     archive: Row { lifetime_days: None, ..Row::new(ARCHIVE) };
     archive_of_transactions: Row { lifetime_days: None, ..Row::new(Topic { has_transactions: true, ..ARCHIVE }) };
     compaction: table(TABLE);
-    compaction_of_transactions: Row { item_bytes: 20, items_per_day: 80, ..table(Topic { has_transactions: true, ..TABLE }) };
+    // An open replays the transaction log since its last compaction.
+    compaction_of_transactions: Row { item_bytes: 20, items_per_day: 80, open_basis: Basis::Load, ..table(Topic { has_transactions: true, ..TABLE }) };
     compaction_with_a_replica: Row { has_replica: true, lifetime_days: Some(4), ..table(TABLE) };
     released_spool: spool(SPOOL);
     deleted_spool: spool(Topic { progress: Progress::Delete, ..SPOOL });

@@ -39,11 +39,21 @@ pub(crate) struct Row<L> {
     /// The number of days for which the application needs an item, unless there is an outage. `None` keeps it for ever.
     pub(crate) lifetime_days: Option<u32>,
     pub(crate) has_replica: bool,
+    /// What the cost of an open may grow with.
+    pub(crate) open_basis: Basis,
 }
 
-impl<L> Row<L> {
+impl<L: Load> Row<L> {
     pub(crate) const fn new(load: L) -> Self {
-        Row { load, item_bytes: 300, items_per_day: 40, store_days: 2, lifetime_days: Some(1), has_replica: false }
+        Row {
+            load,
+            item_bytes: 300,
+            items_per_day: 40,
+            store_days: 2,
+            lifetime_days: Some(1),
+            has_replica: false,
+            open_basis: L::OPEN,
+        }
     }
 }
 
@@ -55,7 +65,7 @@ pub(crate) trait Load: Copy + 'static {
     /// The handles of one process.
     type Handles;
 
-    /// What the cost of an open may grow with.
+    /// The default of [`Row::open_basis`].
     const OPEN: Basis;
 
     const FIRST_READS: &[FirstCall<Self>];

@@ -277,7 +277,7 @@ fn read_committed_fetch_fails_if_the_transaction_marker_may_be_corrupt() {
     });
     // The last transaction has a marker of its own, so the damage does not affect it.
     let after_damage = (Code::None, ends[2] - ends[1], vec![4]);
-    assert_eq!(responses, [(Code::None, ends[0], vec![]), (Code::CorruptMessage, 0, vec![]), after_damage]);
+    assert_eq!(responses, [(Code::None, ends[0], vec![4]), (Code::CorruptMessage, 0, vec![]), after_damage]);
 }
 
 #[test]

@@ -20,8 +20,8 @@ use crate::log::{
     is_explained_by_power_cut,
 };
 use crate::segment::{
-    ExpectedOffsets, SegmentEnd, SegmentFile, file_names, has_valid_batch_after_damage, open_segment_file, scan,
-    segment_path,
+    ExpectedOffsets, SegmentEnd, SegmentFile, batch_after_corrupt_batch, file_names, has_valid_batch_after_damage,
+    open_segment_file, scan, segment_path,
 };
 use crate::sys::{Disk, DiskEntry, SyncPoint};
 use crate::topic::{TopicState, is_partially_created_partition_dir};
@@ -390,19 +390,18 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         {
             return Ok(false);
         }
-        if location != DamageLocation::AfterRecoveryPoint || *found == DamageKind::Gap {
+        if *found == DamageKind::Gap {
             return Ok(true);
         }
         let (base, len) = self.segments.get(log_scan.last_segment).copied().unwrap_or_default();
         let file = open_segment_file(self.disk(), self.dir, base)?;
-        let has_later_batch = has_valid_batch_after_damage(
-            &*file,
-            end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX),
-            base,
-            end.offset,
-        )?;
-        let hides_batches =
+        let range = end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+        let offsets = ExpectedOffsets::new(end.offset, self.damage_classifier().offset_gaps_allowed_below());
+        let is_single_batch = batch_after_corrupt_batch(&*file, range.clone(), offsets, None)?.is_some();
+        let has_later_batch = has_valid_batch_after_damage(&*file, range, base, end.offset)?;
+        let is_followed =
             if *found == DamageKind::Damaged { has_later_batch || !is_last } else { has_later_batch && !is_last };
+        let hides_batches = is_single_batch || is_followed && location == DamageLocation::AfterRecoveryPoint;
         Ok(!hides_batches
             || self.context.directory.may_have_lost_unsynced_writes && is_explained_by_power_cut(&*file, end)?)
     }

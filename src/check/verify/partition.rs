@@ -461,7 +461,7 @@ impl PartitionCheck<'_> {
                 self.verification.has_unreadable_batches |= is_corrupt;
                 // An open leaves a corrupt batch alone if intact ones follow it.
                 let hides_batches = next.is_some() || next_intact.is_some() && damage != Damage::Torn;
-                let is_kept = is_corrupt && hides_batches && location == DamageLocation::AfterRecoveryPoint;
+                let is_kept = is_corrupt && hides_batches;
                 let mut what = if is_unwritten {
                     format!(
                         "a batch is incompletely written, as after a power cut; the next open truncates {bytes} bytes"

@@ -96,7 +96,10 @@ impl ScriptRun {
     fn open(&mut self) {
         let config = BrokerConfig::new().store_reserve_bytes(0).log_cleaner_dedupe_buffer_size(1 << 20);
         let broker = self.disk.open_broker(&self.dir, config).unwrap();
-        assert!(broker.recovery().is_whole(), "{}", broker.recovery());
+        // A power cut may leave intact batches after a torn one, which `is_whole` reports.
+        let report = broker.recovery();
+        let has_damage = report.is_journal_damaged || report.partitions.iter().any(|log| log.damage.is_some());
+        assert!(report.failed.is_empty() && !has_damage, "{report}");
         let config = ProducerConfig::new().linger(Duration::from_secs(3600)).compression_type(self.setup.compression);
         let config = config.batch_size(self.setup.segment_bytes as usize - 50);
         self.producer = Some(broker.producer(config).unwrap());
