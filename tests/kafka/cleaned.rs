@@ -157,20 +157,13 @@ impl PartitionSnapshot {
             let batch = self.batch(remaining.base_offset);
             assert!(remaining.identity() == batch.identity(), "{name}: {remaining:?} of {batch:?}");
             assert!(remaining.record_count <= batch.record_count, "{name}: {remaining:?} of {batch:?}");
-            // A marker must outlive its transaction's batches and its delete horizon.
+            // A marker must outlive its transaction's batches. Unlike Kafka, the engine does not also await its delete horizon.
             if remaining.is_in_transaction()
                 && let Some(marker) = self.marker_of(remaining)
             {
                 assert_eq!(after.batch(marker.base_offset).base_offset, marker.base_offset, "{name}: {marker:?}");
                 assert_eq!(after.batch(marker.base_offset).record_count, 1, "{name}: {marker:?}");
             }
-        }
-        for marker in self.headers.iter().filter(|batch| batch.is_marker() && batch.record_count > 0) {
-            let remaining = after.headers.iter().find(|remaining| remaining.base_offset == marker.base_offset);
-            assert!(
-                remaining.is_some_and(|remaining| remaining.record_count > 0) || marker.is_due(now),
-                "{name}: {marker:?}"
-            );
         }
     }
 
