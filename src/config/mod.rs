@@ -42,6 +42,7 @@ pub use keys::client::UnknownKey;
 pub(crate) use keys::edit_distance::typo_distance;
 pub(crate) use keys::invalid_config_error;
 pub use producer::acks::Acks;
+pub(crate) use producer::linger::DEFAULT_LINGER;
 pub use producer::settings::ProducerConfig;
 #[cfg(test)]
 pub(crate) use producer::tests::capture_log;

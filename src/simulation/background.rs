@@ -39,6 +39,12 @@ impl<'a> Background<'a> {
         self.0.flush_manually();
     }
 
+    /// Returns how many times the flush thread has started to sync a group of partitions.
+    #[doc(hidden)]
+    pub fn flush_count(self) -> u64 {
+        self.0.engine().topics.flusher().flush_count()
+    }
+
     /// Writes the producer batches whose linger time has expired on the simulated clock.
     pub fn run_timers(self) {
         self.0.engine().run_timers_manually();

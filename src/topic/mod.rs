@@ -35,7 +35,7 @@ pub(crate) use admission::{HandlerScope, Patience, Refusal, SpaceRequest, WriteK
 pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub use background::compaction::{CompactionStats, FailedCompaction};
-pub(crate) use background::flusher::Flusher;
+pub(crate) use background::flusher::{Flusher, PromptSync};
 pub(crate) use background::reclaimer::{GroupProgress, OutcomeScope, QueueSpace};
 pub(crate) use create_if_missing::describe_or_create;
 pub(crate) use deferred_append::{DeferrableAppend, DeferredAppends};

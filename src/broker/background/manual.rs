@@ -21,8 +21,8 @@ impl Engine {
     fn flush_manually(&self) {
         let topics = &self.topics;
         let flusher = topics.flusher();
-        flusher.flush(&flusher.take_all());
-        flusher.flush(&flusher.take_all()); // a completed flush can schedule another one for later appends
+        flusher.flush(&flusher.take_all(), &*self.clock);
+        flusher.flush(&flusher.take_all(), &*self.clock); // a completed flush can schedule another one for later appends
         flusher.maintain_journal();
     }
 

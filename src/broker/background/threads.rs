@@ -1,6 +1,6 @@
 //! The broker's background threads.
 //!
-//! - `thalweg-flush` syncs appends that no caller waits for.
+//! - `thalweg-flush` syncs appends that no caller waits for, and first writes the batches that leave with that sync.
 //! - `thalweg-seal` syncs rolled segments and large unsynced tails, and writes their indexes and checkpoints.
 //! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
 //! - `thalweg-journal` creates and grows the journal, syncs the segments that it covers, and removes it when it is idle.
@@ -107,13 +107,14 @@ impl Threads {
         threads.spawn(FLUSH_THREAD, move || {
             while let Some(due) = flusher.wait_for_due_requests(|| flush_clock.instant() + background.flush_lead_time())
             {
-                flusher.flush(&due);
+                flusher.flush(&due, &*flush_clock);
             }
         })?;
         let flusher = Arc::clone(&threads.flusher);
         if background == BackgroundMode::Threads {
             flusher.sync_thread.start();
             flusher.seal_thread.start();
+            flusher.enable_prompt_syncs();
         }
         threads.spawn("thalweg-commit", move || flusher.sync_thread.run(&*disk))?;
         let flusher = Arc::clone(&threads.flusher);

@@ -222,7 +222,12 @@ impl ProducerConfig {
     /// Returns `linger.ms`, capped at `i32::MAX` milliseconds so that it can be added to any `Instant`. Follows Kafka's
     /// `KafkaProducer.lingerMs`.
     pub(crate) fn get_linger(&self) -> Duration {
-        self.linger.min(I32_MAX_MILLIS)
+        self.linger.time().min(I32_MAX_MILLIS)
+    }
+
+    /// Returns whether the application has left `linger.ms` at its default.
+    pub(crate) fn has_default_linger(&self) -> bool {
+        self.linger.0.is_none()
     }
 
     /// Returns the configured compression level of `codec`, or `None` if the codec has no levels.

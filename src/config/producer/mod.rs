@@ -3,6 +3,7 @@
 
 pub(super) mod acks;
 mod config;
+pub(super) mod linger;
 mod other_keys;
 pub(super) mod settings;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::acks::Acks;
+use super::linger::Linger;
 use crate::client_types::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::PropertiesWithoutField;
 use crate::config::keys::{
@@ -85,13 +86,17 @@ settings! {
         "batch.size" in INT_BYTES;
         batch_size(bytes): usize = 16_384, get_batch_size;
 
-        /// `linger.ms`: a batch that is not full is written this long after its first record. Zero writes every record
-        /// immediately, and so does waiting for an acknowledgement. Default 5, range 0 to 9223372036854775807. As in Kafka,
-        /// values above 2147483647 are capped.
+        /// `linger.ms`: the longest time for which a batch that is not full waits for more records. Default 5, range 0 to
+        /// 9223372036854775807. As in Kafka, values above 2147483647 are capped.
         ///
-        /// Longer: fuller batches, but consumers see records later.
-        "linger.ms" in LONG_MILLIS;
-        linger(time): Duration = Duration::from_millis(5);
+        /// Unless you set a value above zero, a batch that needs a sync [leaves with the next one](crate::manual::producer#when-a-record-leaves),
+        /// which starts as soon as the device is free. A value above zero makes it wait for the whole time, even if that value is 5.
+        /// With zero, a record that needs no sync is written immediately. Waiting for an acknowledgement always ends the linger time.
+        ///
+        /// Longer: fuller batches and fewer syncs, but consumers see records later.
+        "linger.ms" in "0 to 9223372036854775807 milliseconds";
+        linger: Linger = Linger(None);
+        fn linger(time: Duration) = Linger(Some(in_whole_millis(time)));
 
         /// `buffer.memory`: the maximum total size of unwritten batches. A record larger than this is rejected. Default
         /// 33554432 (32 MiB), range 0 to 9223372036854775807. At the default, it takes at most an eighth of the process's memory limit,

@@ -195,6 +195,7 @@ impl Tracker {
         let batch = encode_for_topic(&mut builder, topic.config(), record, timestamp)?;
         wakeups.wake_partition(partition);
         let appended = partition.append(batch, Durability::Os, false)?;
+        partition.request_prompt_sync();
         let priority = Priority::split_topic(topic.name()).1;
         let location = JobLocation { priority, partition: number, offset: appended.base_offset };
         let id = JobId::at(self.tag(), location, appended.log_append_time.unwrap_or(timestamp));

@@ -107,6 +107,9 @@ impl Produce {
             }
         };
         let (durability, waits_for_sync) = self.required_durability();
+        if !waits_for_sync {
+            partition.request_prompt_sync();
+        }
         let write =
             waits_for_sync.then(|| PendingWrite::with_durability(Arc::clone(&partition), offsets.end, durability));
         let transaction = self.transactional_id.map(|id| (id, Arc::clone(engine)));

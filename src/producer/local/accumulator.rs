@@ -50,6 +50,8 @@ pub(in crate::producer) struct BatchLimits {
     pub(in crate::producer) size: usize,
     /// Time after its first record at which a batch is written even if it is not full.
     pub(super) linger: Duration,
+    /// Whether a batch that needs a sync leaves with the next one. `linger` is then only an upper bound.
+    pub(super) leaves_with_next_sync: bool,
     /// The compression codec. `level` is its compression level.
     pub(in crate::producer) compression: Compression,
     pub(in crate::producer) level: Option<i32>,
@@ -63,6 +65,11 @@ pub(in crate::producer) struct BatchLimits {
 }
 
 impl BatchLimits {
+    /// Returns whether every batch leaves with the next sync, whatever durability its records request.
+    pub(super) fn are_all_batches_prompt(&self) -> bool {
+        self.leaves_with_next_sync && self.durability == Durability::Fsync
+    }
+
     /// Returns whether consecutive batches can share a system call. That would gain little next to compression, and
     /// each batch of a transaction passes through the coordinator.
     fn can_write_batches_together(&self, core: &ProducerCore) -> bool {
@@ -135,6 +142,8 @@ struct PendingBatch {
     batch: Arc<SentBatch>,
     /// The highest durability that any of its records requested. It applies if it exceeds the topic's.
     durability: Durability,
+    /// Whether the batch leaves with the next sync.
+    is_prompt: bool,
     /// The time at which `linger.ms` expires for this batch.
     linger_deadline: Instant,
     /// Maximum size of the batch in bytes, before compression.
@@ -291,6 +300,7 @@ impl PartitionQueue {
     /// instead.
     pub(in crate::producer) fn write_now(self: &Arc<Self>, batch: &Arc<SentBatch>) {
         let Some(core) = self.core.upgrade() else { return };
+        batch.partition.on_sender_waits();
         let mut state = self.state.lock();
         if state.open_batch.as_ref().is_some_and(|pending| Arc::ptr_eq(&pending.batch, batch)) {
             self.close_open_batch(&mut state);
@@ -375,7 +385,8 @@ impl QueueState {
 
     /// Returns whether an open batch must be written at once. A closing broker may have stopped the linger timer.
     fn must_not_linger(&self, core: &ProducerCore) -> bool {
-        self.limits.linger.is_zero() || core.memory.has_waiters() || core.is_broker_closing()
+        let is_prompt = self.open_batch.as_ref().is_some_and(|pending| pending.is_prompt);
+        (self.limits.linger.is_zero() && !is_prompt) || core.memory.has_waiters() || core.is_broker_closing()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The producer for a broker in this process.
 //!
 //! It has no sender thread of its own. Each record is encoded once, into the open batch of its partition, and the sending thread
-//! normally appends that batch to the log. Batches exist only in memory, so a crash loses the records that were not yet appended.
+//! or the thread that syncs it appends that batch to the log. Batches exist only in memory, so a crash loses the records that were not yet appended.
 //! None of those has been acknowledged, except with `acks=0`.
 //!
 //! | module | responsibility |
@@ -9,7 +9,7 @@
 //! | `producer`, `producer_core` | the producer, and the state that it shares with its queues and futures |
 //! | `sending` | validates a record, chooses its partition and adds it to a batch |
 //! | `topic_queues`, `lazy_queues`, `missing_topics` | find or create the queue of a partition |
-//! | `accumulator` | queues the batches of one partition, and appends them when they are full, have lingered or are waited for |
+//! | `accumulator` | queues the batches of one partition, and appends them for a sync, or when they are full, have lingered or are waited for |
 //! | `unsynced_queues` | the queues that the next waiter syncs together |
 //! | `batch`, `callbacks` | the result of a batch, and the callbacks that report it in send order |
 //! | `memory`, `store_limit` | enforce `buffer.memory` and `store.max.bytes` |

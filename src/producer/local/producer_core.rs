@@ -10,7 +10,7 @@ use super::topic_queues::QueuesByTopic;
 use super::transaction_manager::{TransactionManager, TxnNumber};
 use super::unsynced_queues::UnsyncedQueues;
 use crate::broker::Engine;
-use crate::config::ProducerConfig;
+use crate::config::{DEFAULT_LINGER, ProducerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::interceptors::Interceptors;
 use crate::producer::stats::ProducerCounters;
@@ -48,6 +48,9 @@ pub(in crate::producer) struct ProducerCore {
     /// Set by `close`. A concurrent `send` that still reads `false` is treated as having happened before the close.
     closed: AtomicBool,
 }
+
+/// See [`ProducerCore::prompt_batch_deadline`].
+const DEADLINE_GRID_NANOS: u32 = 1_000_000;
 
 static NEXT_PRODUCER_NUMBER: AtomicU64 = AtomicU64::new(1);
 
@@ -157,6 +160,13 @@ impl ProducerCore {
     /// timers will stop.
     pub(super) fn is_broker_closing(&self) -> bool {
         self.engine.check_open().is_err()
+    }
+
+    /// Returns the latest time at which a batch that waits for the next sync is written. It is rounded down to a grid, so that the
+    /// batches of many partitions share a wake-up of the linger timer.
+    pub(super) fn prompt_batch_deadline(&self, opened: Instant) -> Instant {
+        let since_grid = opened.saturating_duration_since(self.created_at).subsec_nanos() % DEADLINE_GRID_NANOS;
+        opened + (DEFAULT_LINGER - Duration::from_nanos(since_grid.into()))
     }
 
     /// Returns the idempotent producer id, and allocates it on first use.

@@ -580,6 +580,7 @@ impl ProducerCore {
         let mut outcome = Ok(());
         let written = queues.iter().filter_map(|queue| queue.last_append_end_offset());
         for (partition, end) in written.filter(|(partition, _)| partition.check_exists().is_ok()) {
+            partition.on_sender_waits();
             match partition.is_acknowledgeable(end) {
                 Ok(true) => {}
                 Ok(false) => targets.push((partition, end)),

@@ -13,6 +13,7 @@ use crate::producer::partitioner::StickyPartitioner;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
 use crate::sync::{Arc, RwLock, Weak};
 use crate::topic::{Topic, is_internal};
+use crate::types::Compression;
 
 /// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
@@ -234,7 +235,7 @@ impl TopicPartitionQueues {
             sticky: StickyPartitioner::new(limits.size),
             needs_all_steps: core.config.get_partitioner().is_some()
                 || core.engine.topics.disk_usage().limit_bytes().is_some()
-                || limits.linger.is_zero(),
+                || limits.linger.is_zero() && !limits.are_all_batches_prompt(),
             partition_count: topic.partitions().len(),
             partition_queues,
             limits: RecordLimits::new(topic.name(), topic.config(), &core.config, memory_and_store_limits),
@@ -262,9 +263,13 @@ impl TopicPartitionQueues {
 pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig) -> BatchLimits {
     let config = &core.config;
     let (compression, level) = stored_compression(config, topic);
+    // Small batches compress badly, and the commit of a transaction syncs all its records at once.
+    let gains_from_linger = compression != Compression::None || core.transactional.is_some();
     BatchLimits {
         size: config.get_batch_size().min(batch_size_max(topic)).min(core.memory.limit()),
         linger: config.get_linger(),
+        leaves_with_next_sync: core.engine.topics.flusher().has_prompt_syncs()
+            && (config.get_linger().is_zero() || config.has_default_linger() && !gains_from_linger),
         compression,
         level,
         acks: config.get_acks(),

@@ -90,6 +90,9 @@ pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Re
             );
         }
     }
+    for pending in appended.iter().flatten().filter(|pending| !pending.needs_durability(&request)) {
+        pending.partition.request_prompt_sync();
+    }
     if request.acks == 0 {
         // With acks=0 there is no response to carry an error. Closing the connection makes the client refresh its
         // metadata.

@@ -6,16 +6,28 @@ use super::cleaner_signal::CleanerSignal;
 use super::reclaimer::SpaceReclaimer;
 use super::seal_thread::{SealTask, SealThread};
 use super::sync_thread::SyncThread;
+use crate::clock::Clock;
 use crate::log::{JournalContext, SharedJournal};
-use crate::sync::{Arc, Condvar, Mutex};
+use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::topic::partition::Partition;
 use crate::wait::DueQueue;
+
+/// After a prompt sync, the next one waits for as long as that one took, but for at most this time.
+const PAUSE_MAX: Duration = Duration::from_micros(100);
+
+/// Prompt syncs start at most this often for each partition that they write, which is several times the fixed cost of a batch.
+const PERIOD_PER_PARTITION: Duration = Duration::from_micros(10);
+
+/// Bounds that period, so that the next sync takes the batches before the linger timer does.
+const PERIOD_MAX: Duration = Duration::from_millis(3);
 
 /// The work queue of the flush thread. Partitions add themselves, and the thread takes them when they are due.
 #[derive(Debug)]
 pub(crate) struct Flusher {
     state: Mutex<FlusherState>,
     changed: Condvar,
+    /// Whether the flush thread runs in real time. It is set before the broker has any client.
+    has_prompt_syncs: AtomicBool,
     pub(crate) sync_thread: SyncThread,
     pub(crate) seal_thread: SealThread,
     /// Makes several partitions durable with one fsync.
@@ -30,7 +42,22 @@ struct FlusherState {
     requests_by_deadline: DueQueue<FlushRequest>,
     /// The deadline that [`Flusher::request_within`] has chosen last.
     shared_deadline: Option<Instant>,
+    /// The partitions that have requested a prompt sync. They are all synced together.
+    prompt_syncs: Vec<Arc<Partition>>,
+    /// The time before which a prompt sync starts only together with another flush.
+    pause_end: Option<Instant>,
+    /// The number of flushes that the thread has started. Each syncs its partitions together.
+    flush_count: u64,
+    /// Whether the thread is waiting for requests.
+    is_idle: bool,
     stopped: bool,
+}
+
+impl FlusherState {
+    fn next_due_time(&self) -> Option<Instant> {
+        let prompt = self.pause_end.filter(|_| !self.prompt_syncs.is_empty());
+        self.requests_by_deadline.next_due_time().into_iter().chain(prompt).min()
+    }
 }
 
 /// A queued request to flush one partition.
@@ -40,14 +67,25 @@ pub(crate) struct FlushRequest {
     pub(in crate::topic) urgency: FlushUrgency,
 }
 
-/// Whether a flush request is immediate or delayed. A partition has at most one pending request of each kind. The
+/// When a flush request is due. A partition has at most one pending request of each kind. The
 /// exception is a change of the topic's settings, after which a second delayed request can be queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) enum FlushUrgency {
     /// Flush as soon as possible.
     Now,
+    /// Write the producers' open batches and flush, as soon as the previous flush and its pause have ended.
+    Prompt,
     /// Flush after a delay, such as the flush interval.
     Later,
+}
+
+/// When a requested prompt sync will start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PromptSync {
+    /// The flush thread is idle, so at most its pause comes first.
+    Starting,
+    /// A sync of unknown duration comes first, or the partition expects a waiter. A batch that has a deadline needs a timer.
+    MayBeLate,
 }
 
 impl Flusher {
@@ -56,6 +94,7 @@ impl Flusher {
         Flusher {
             state: Mutex::default(),
             changed: Condvar::new(),
+            has_prompt_syncs: AtomicBool::new(false),
             journal: SharedJournal::new(journal),
             sync_thread: SyncThread::new(max_open_files),
             seal_thread: SealThread::default(),
@@ -101,6 +140,30 @@ impl Flusher {
         }
     }
 
+    pub(crate) fn enable_prompt_syncs(&self) {
+        self.has_prompt_syncs.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether partitions may request prompt syncs. Otherwise the owner of a simulated clock decides when records leave.
+    pub(crate) fn has_prompt_syncs(&self) -> bool {
+        self.has_prompt_syncs.load(Ordering::Relaxed)
+    }
+
+    /// Adds `partition` to the next prompt sync. The partition is responsible for avoiding duplicate requests.
+    pub(in crate::topic) fn request_prompt_sync(&self, partition: &Arc<Partition>) -> PromptSync {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return PromptSync::MayBeLate;
+        }
+        state.prompt_syncs.push(Arc::clone(partition));
+        let (is_first, is_idle) = (state.prompt_syncs.len() == 1, state.is_idle);
+        drop(state);
+        if is_first {
+            self.changed.notify_one();
+        }
+        if is_idle { PromptSync::Starting } else { PromptSync::MayBeLate }
+    }
+
     /// Drops the delayed requests of deleted partitions, so that the queue does not keep them alive. Immediate requests
     /// stay, because a sync that is still running relies on them to wake the partition's waiters.
     pub(in crate::topic) fn drop_requests_of_deleted_partitions(&self) {
@@ -112,11 +175,18 @@ impl Flusher {
         let mut state = self.state.lock();
         while !state.stopped {
             let now = now();
-            let due: Vec<_> = std::iter::from_fn(|| state.requests_by_deadline.pop_if_due(now)).collect();
+            let mut due: Vec<_> = std::iter::from_fn(|| state.requests_by_deadline.pop_if_due(now)).collect();
+            if !due.is_empty() || state.pause_end.is_none_or(|end| end <= now) {
+                let prompt = |partition| FlushRequest { partition, urgency: FlushUrgency::Prompt };
+                due.extend(state.prompt_syncs.drain(..).map(prompt));
+            }
             if !due.is_empty() {
+                state.flush_count += 1;
+                state.is_idle = false;
                 return Some(due);
             }
-            match state.requests_by_deadline.next_due_time() {
+            state.is_idle = true;
+            match state.next_due_time() {
                 Some(deadline) => {
                     self.changed.wait_until(&mut state, deadline);
                 }
@@ -124,6 +194,12 @@ impl Flusher {
             }
         }
         None
+    }
+
+    /// Returns the number of flushes that the flush thread has started.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn flush_count(&self) -> u64 {
+        self.state.lock().flush_count
     }
 
     /// Takes all requests, regardless of their deadlines.
@@ -134,12 +210,28 @@ impl Flusher {
         due
     }
 
-    /// Syncs the partitions in `due` together. Then calls `end_flush` on each, which has rolled segments sealed and
+    /// Writes the batches that wait for a prompt sync, and syncs the partitions in `due` together. Then calls `end_flush` on each, which has rolled segments sealed and
     /// wakes waiters.
-    pub(crate) fn flush(&self, due: &[FlushRequest]) {
+    pub(crate) fn flush(&self, due: &[FlushRequest], clock: &dyn Clock) {
+        let prompt = || due.iter().filter(|due| due.urgency == FlushUrgency::Prompt).map(|due| &due.partition);
+        let started = prompt().next().map(|_| clock.instant());
+        for partition in prompt() {
+            if self
+                .sync_thread
+                .panics
+                .catch("the writing of queued batches", || partition.write_for_prompt_sync())
+                .is_none()
+            {
+                partition.fail("a background write panicked, so the partition rejects appends; reopen the broker");
+            }
+        }
         let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.urgency)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
         let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
+        if let Some(started) = started {
+            let end = pause_end(started, clock.instant(), prompt().count());
+            self.state.lock().pause_end = Some(end);
+        }
         // If `sync_to` panicked, the logs that it was syncing are already marked as failed. Still call `end_flush` for
         // every partition, because it checks whether its own log has failed.
         let synced = synced.unwrap_or_else(|| targets.iter().map(|(partition, _)| partition.log().map(drop)).collect());
@@ -178,10 +270,36 @@ impl Flusher {
         let mut state = self.state.lock();
         state.stopped = true;
         state.requests_by_deadline = DueQueue::default();
+        state.prompt_syncs.clear();
         drop(state);
         self.changed.notify_all();
         self.sync_thread.stop();
         self.seal_thread.stop();
         self.journal.stop();
+    }
+}
+
+/// Returns when the pause after a prompt sync of `partition_count` partitions ends.
+///
+/// Without it, a fast device would get many tiny batches, whose fixed costs take a whole processor and multiply the written bytes.
+fn pause_end(started: Instant, ended: Instant, partition_count: usize) -> Instant {
+    let period = PERIOD_PER_PARTITION.saturating_mul(partition_count.try_into().unwrap_or(u32::MAX)).min(PERIOD_MAX);
+    (started + period).max(ended + ended.saturating_duration_since(started).min(PAUSE_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SystemClock;
+
+    #[test]
+    fn pause_is_short_unless_many_partitions_were_written_quickly() {
+        let started = SystemClock.instant();
+        let pause_micros = |sync_micros, partition_count| {
+            let ended = started + Duration::from_micros(sync_micros);
+            (pause_end(started, ended, partition_count) - ended).as_micros()
+        };
+        assert_eq!([pause_micros(30, 1), pause_micros(300, 1), pause_micros(10_000, 1000)], [30, 100, 100]);
+        assert_eq!([pause_micros(500, 256), pause_micros(1000, 100_000)], [2060, 2000]);
     }
 }

@@ -89,6 +89,8 @@ impl Partition {
         let end = appended.last_offset + 1;
         if waits && !self.meets_durability(end, Durability::Os)? {
             self.sync_to(end)?;
+        } else if !waits {
+            self.request_prompt_sync();
         }
         Ok(appended)
     }

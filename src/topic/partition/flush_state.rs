@@ -15,6 +15,8 @@ pub(super) struct FlushState {
     /// Whether an immediate flush is requested and has not started. Appends set it, and the flush thread clears it before
     /// it syncs.
     immediate_flush_pending: AtomicBool,
+    /// Like `immediate_flush_pending`, for a prompt sync.
+    prompt_sync_pending: AtomicBool,
     /// Like `immediate_flush_pending`, for a delayed flush.
     delayed_flush_pending: AtomicBool,
     /// The end offset of the records that the pending delayed flush was scheduled for, in `fsync` mode. If another
@@ -29,7 +31,7 @@ pub(super) struct FlushState {
     segment_seal_pending: AtomicBool,
     /// Whether a checkpoint is requested and has not started.
     checkpoint_pending: AtomicBool,
-    /// Unwritten producer batches whose senders are waiting for an fsync. The batches keep accepting records until the
+    /// Unwritten producer batches that wait for an fsync. The batches keep accepting records until the
     /// thread that runs the next fsync writes them to the log, just before that fsync.
     batches_to_write: Mutex<SmallVec<[Weak<dyn UnwrittenProducerBatches>; 1]>>,
     /// Producer batches that were written to the log for an fsync, and whose waiters have not been notified yet. They
@@ -45,6 +47,7 @@ impl FlushState {
     fn pending_flag(&self, flush: FlushUrgency) -> &AtomicBool {
         match flush {
             FlushUrgency::Now => &self.immediate_flush_pending,
+            FlushUrgency::Prompt => &self.prompt_sync_pending,
             FlushUrgency::Later => &self.delayed_flush_pending,
         }
     }
@@ -118,11 +121,11 @@ impl FlushState {
         self.checkpoint_pending.swap(is_pending, Ordering::AcqRel)
     }
 
-    /// Queues `batches` to be written before the next sync, unless they are already last in the queue.
-    pub(super) fn queue_batches(&self, batches: &Arc<dyn UnwrittenProducerBatches>) {
+    /// Queues `batches` to be written before the next sync, unless they are already queued.
+    pub(super) fn queue_batches(&self, batches: Weak<dyn UnwrittenProducerBatches>) {
         let mut batches_to_write = self.batches_to_write.lock();
-        if !batches_to_write.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
-            batches_to_write.push(Arc::downgrade(batches));
+        if !batches_to_write.iter().rev().any(|queued| std::ptr::addr_eq(queued.as_ptr(), batches.as_ptr())) {
+            batches_to_write.push(batches);
         }
     }
 

@@ -54,7 +54,10 @@ impl Partition {
     /// if the log failed to open. The flush also covers appends made since it was requested,
     /// because they did not request one of their own.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: FlushUrgency) -> Option<Offset> {
-        self.flush_state.clear_pending_flush(flush);
+        // The flag of a prompt sync was cleared before its write. A batch that has set it since then needs the next one.
+        if flush != FlushUrgency::Prompt {
+            self.flush_state.clear_pending_flush(flush);
+        }
         let log = self.log.as_ref().ok()?;
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.flush_state.wanted_sync_end(),

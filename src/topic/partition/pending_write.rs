@@ -45,6 +45,7 @@ impl PendingWrite {
 
     /// Blocks until the write is complete. The calling thread performs the fsync unless another thread is already syncing.
     pub(crate) fn wait(&self) -> Result<()> {
+        self.partition.on_sender_waits();
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end_offset) }
     }
 
@@ -62,6 +63,7 @@ impl PendingWrite {
     /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`.
     /// Otherwise this does nothing, so a sync that is due at the flush interval is not brought forward.
     pub(crate) fn request_sync(&self) {
+        self.partition.on_sender_waits();
         self.partition.request_immediate_sync_if_needed(self.requirement.unwrap_or(Durability::Os));
     }
 

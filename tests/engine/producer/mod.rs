@@ -15,6 +15,7 @@ mod limits;
 mod memory;
 mod misuse;
 mod partitioning;
+mod prompt_syncs;
 mod retries;
 mod send;
 mod shared_syncs;

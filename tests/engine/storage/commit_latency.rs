@@ -15,7 +15,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 fn start(broker: &Broker) -> impl Fn(i32) -> Ack + use<> {
     broker.create_topic("t", 2, TopicConfig::new().internal_segment_bytes(10_000)).unwrap();
     Background::of(broker).start_journal();
-    let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().batch_size(0).linger(5 * MILLISECOND)).unwrap();
     move |partition| producer.send(ProducerRecord::new("t", &[7; 3200]).partition(partition)).unwrap()
 }
 

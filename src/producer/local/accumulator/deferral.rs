@@ -1,7 +1,7 @@
-//! Under sustained load, a full batch waits briefly for the next ones, so that one system call writes them all.
+//! A full batch waits briefly for the next ones, so that one system call writes them all.
 //!
-//! The kernel stores one large write faster than several small ones. A batch waits only while batches keep filling
-//! quickly, and never beyond `linger.ms`. A waiter, a flush and a lack of memory or space end the wait at once.
+//! The kernel stores one large write faster than several small ones. A batch that leaves with the next sync waits for that. Any
+//! other waits only while batches keep filling quickly, and never beyond `linger.ms`. A waiter, a flush and a lack of memory or space end the wait at once.
 
 use std::time::{Duration, Instant};
 
@@ -65,17 +65,18 @@ impl PartitionQueue {
     ) -> bool {
         let Some(pending) = &state.open_batch else { return false };
         let (opened, len, limits) = (pending.batch.opened, pending.reservation.builder.len(), state.limits);
+        let (is_prompt, deadline) = (pending.is_prompt, pending.linger_deadline.min(opened + DEFERRAL_TIME_MAX));
         self.close_open_batch(state);
+        let fill_time = || core.engine.clock.instant().saturating_duration_since(opened);
         let is_deferred = limits.size > 0
-            && !limits.linger.is_zero()
+            && opened < deadline
             && limits.can_write_batches_together(core)
-            && state.deferral.record_full_batch(len, core.engine.clock.instant().saturating_duration_since(opened))
+            && (is_prompt || state.deferral.record_full_batch(len, fill_time()))
             && self.queued_bytes() + len as u64 <= DEFERRED_BYTES_MAX.get()
             && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX.get()
             && core.memory.limit() / 2 <= core.memory.available()
             && !core.is_broker_closing()
             && self.count_last_batch_toward_store_limit(state, core);
-        let deadline = opened + limits.linger.min(DEFERRAL_TIME_MAX);
         let visits = [state.linger_timer_deadline, state.deferral.timer_deadline];
         if is_deferred && !visits.into_iter().flatten().any(|visit| visit <= deadline) {
             state.deferral.timer_deadline = Some(deadline);

@@ -118,8 +118,8 @@ impl PartitionQueue {
         prefetch_next_record(builder, size);
         if pending.durability < record.durability {
             pending.durability = record.durability;
-            if record.durability == Durability::Fsync {
-                self.list_as_unsynced(core);
+            if record.durability == Durability::Fsync && state.limits.durability < Durability::Fsync {
+                self.schedule_open_batch(state, core);
             }
         }
         Some(batch)
@@ -170,23 +170,18 @@ impl PartitionQueue {
         attempt.pushed = PushResult { delta: 0, size, is_full: builder.len() >= len_max || limits.size == 0 };
         push_following_records(builder, len_max, attempt);
         core.expiry.on_batch_opened(core, opened);
-        let linger_deadline = opened + limits.linger;
         state.open_batch = Some(PendingBatch {
             reservation,
             batch: Arc::clone(&batch),
             durability: record.durability,
-            linger_deadline,
+            is_prompt: false,
+            linger_deadline: opened + limits.linger,
             len_max,
             split_progress: BatchSplitProgress::default(),
             write_error: None,
             deferred_bytes: None,
         });
-        if limits.durability.max(record.durability) == Durability::Fsync {
-            self.list_as_unsynced(core);
-        }
-        if !limits.linger.is_zero() {
-            self.schedule_timer(state, core, linger_deadline);
-        }
+        self.schedule_open_batch(state, core);
         Ok(batch)
     }
 

@@ -13,7 +13,7 @@ use crate::topic::UnwrittenProducerBatches;
 impl PartitionQueue {
     /// Writes the batches whose linger time or retry backoff has expired at `now`.
     pub(in crate::producer) fn write_due_batches(self: &Arc<Self>, core: &ProducerCore, now: Instant) {
-        {
+        let overdue = {
             let mut state = self.state.lock();
             state.linger_timer_deadline.take_if(|listed| *listed <= now);
             state.deferral.on_timer(now);
@@ -23,7 +23,9 @@ impl PartitionQueue {
             if state.open_batch.as_ref().is_some_and(is_due) {
                 self.close_open_batch(&mut state);
             }
-        }
+            let prompt = state.closed_batches.back().filter(|pending| pending.is_prompt);
+            prompt.map(|pending| Arc::clone(&pending.batch.partition))
+        };
         if core.is_broker_closing() {
             // The broker is closing, so the linger timer will not run again. If another thread is writing, block on the
             // `writer` lock instead of scheduling another attempt.
@@ -33,6 +35,9 @@ impl PartitionQueue {
             }
         }
         self.write_closed_batches(core);
+        if let Some(partition) = overdue {
+            partition.request_prompt_sync(); // the expected waiter has not come
+        }
         let mut state = self.state.lock();
         if let Some(at) = state.open_batch.as_ref().map(|pending| pending.linger_deadline) {
             self.schedule_timer(&mut state, core, at);

@@ -12,6 +12,7 @@ mod operator;
 mod pipeline;
 mod polls;
 mod producers;
+mod prompt_syncs;
 pub(crate) mod readers;
 pub(crate) mod replica;
 mod schedule;
@@ -180,6 +181,7 @@ impl<'a> Actors<'a> {
             }
             self.create_topics();
             self.check_appends_resume(producer);
+            self.check_records_leave_with_next_sync();
             self.audit_logs();
             self.settle_group();
             self.settle_copies();

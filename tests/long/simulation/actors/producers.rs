@@ -23,7 +23,7 @@ use crate::process::{Phase, Process, lock};
 use crate::random::{below, one_in, pick};
 
 const LINGER_MAX: Duration = Duration::from_millis(200);
-const MAX_BLOCK: Duration = Duration::from_secs(10);
+pub(super) const MAX_BLOCK: Duration = Duration::from_secs(10);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The free time by which a producer may exceed its limits. It checks for expired batches once a second.
@@ -151,9 +151,10 @@ impl Actors<'_> {
             ("request.timeout.ms", "5000"),
         ];
         properties.extend(settings);
-        let linger = pick(&[Duration::ZERO, Duration::from_millis(5), LINGER_MAX]);
+        let linger = pick(&[None, None, Some(Duration::ZERO), Some(Duration::from_millis(5)), Some(LINGER_MAX)]);
         let config = ProducerConfig::from_properties(properties.iter().copied()).unwrap();
-        let config = config.linger(linger).max_block(MAX_BLOCK).delivery_timeout(DELIVERY_TIMEOUT);
+        let config = linger.into_iter().fold(config, ProducerConfig::linger);
+        let config = config.max_block(MAX_BLOCK).delivery_timeout(DELIVERY_TIMEOUT);
         let what = format!("open a producer with {properties:?} that lingers for {linger:?}");
         self.process.open(Need::Append((CHANGING, -1)), &what, || self.broker.producer(config))
     }
@@ -163,7 +164,12 @@ impl Actors<'_> {
         self.send_with(sender, place, requested)
     }
 
-    fn send_with(&self, sender: Sender<'_>, place: Place, requested: Durability) -> Option<(Unconfirmed, Ack)> {
+    pub(super) fn send_with(
+        &self,
+        sender: Sender<'_>,
+        place: Place,
+        requested: Durability,
+    ) -> Option<(Unconfirmed, Ack)> {
         let (process, plan, Sender { producer, acks, transaction, .. }) = (self.process, &self.process.plan, sender);
         let is_large =
             transaction.is_none() && process.phase() == Phase::Running && plan.sometimes(Feature::LargeRecords, 12);
