@@ -2,13 +2,12 @@
 //! once it is durable.
 //!
 //! - `full_rate`: the sender never pauses. This is a criterion benchmark.
-//! - `latency`: the sender keeps to a tenth and to half of that rate. A record counts from the time at which it was due until its poll.
 //! - `retention`: 20 GiB pass through a topic that keeps 4 GiB. After each tenth, a bare loop writes and syncs as many bytes
 //!   in files, and deletes its oldest ones.
 //! - `catch_up`: at a tenth of the rate, a second group reads 2 GiB from the start, which are not in the page cache. For
 //!   comparison, a plain `read` of the same files follows.
 //!
-//! Name one of the last three to run it, because they do not use criterion: `cargo bench -p thalweg-benches --bench pipeline -- latency`.
+//! Name one of the last two to run it, because they do not use criterion: `cargo bench -p thalweg-benches --bench pipeline -- catch_up`.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
@@ -27,7 +26,7 @@ use rustix::fs::{Advice, fadvise};
 use tempfile::TempDir;
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig};
 
-use support::{Group, directory, is_test, median, percentiles, size};
+use support::{Group, directory, is_test, percentiles, size};
 
 const TOPIC: &str = "t";
 
@@ -41,7 +40,7 @@ const SAMPLING: u64 = 64;
 const CATCH_UP_SECONDS: f64 = 5.0;
 
 fn main() {
-    let runs: [(&str, fn()); 3] = [("latency", latency), ("retention", retention), ("catch_up", catch_up)];
+    let runs: [(&str, fn()); 2] = [("retention", retention), ("catch_up", catch_up)];
     let named: Vec<_> = runs.iter().filter(|(name, _)| is_test() || std::env::args().any(|it| it == *name)).collect();
     named.iter().for_each(|(_, run)| run());
     if named.is_empty() || is_test() {
@@ -56,18 +55,6 @@ fn full_rate(criterion: &mut Criterion) {
         let mut group = Group::new(criterion, name, Throughput::Elements(count), []);
         group.function("thalweg", || (Pipeline::new(partitions, len, TopicConfig::new()).run(count, None).time, []));
         group.finish();
-    }
-}
-
-fn latency() {
-    for partitions in [1, 16] {
-        let full = full_rate_of(partitions, 100);
-        for share in [0.1, 0.5] {
-            let mut pipeline = Pipeline::new(partitions, 100, TopicConfig::new());
-            let run = pipeline.run(size((5.0 * share * full) as u64, 1000), Some(share * full));
-            let [p50, p99] = run.latencies_ms();
-            println!("{partitions} partitions, {share} of {full:.0} records/s: p50 {p50:.1} ms, p99 {p99:.1} ms");
-        }
     }
 }
 
@@ -124,13 +111,6 @@ fn read_files(paths: &[PathBuf], mut bytes: u64) {
     for file in paths.iter().filter_map(|path| File::open(path).ok()) {
         bytes -= io::copy(&mut BufReader::with_capacity(1 << 20, file).take(bytes), &mut io::sink()).unwrap();
     }
-}
-
-/// Returns the median of three runs, in records per second.
-fn full_rate_of(partitions: i32, len: usize) -> f64 {
-    let count = size(600_000_000, 100_000) / len as u64;
-    let time = |_| Pipeline::new(partitions, len, TopicConfig::new()).run(count, None).time.as_secs_f64();
-    count as f64 / median((0..3).map(time))
 }
 
 /// A topic, and a consumer that has read all of it.
