@@ -70,7 +70,7 @@ pub use missed_records::MissedRecords;
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;
 pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
-pub(crate) use partition::{DeletionObserver, PendingWrite, UnwrittenProducerBatches};
+pub(crate) use partition::{DeletionObserver, PendingWrite, UnwrittenProducerBatches, WaiterHistory};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, unknown_partition_error};
 #[cfg(feature = "server")]

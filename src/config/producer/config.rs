@@ -59,6 +59,9 @@ impl ProducerConfig {
     /// [`from_properties`](Self::from_properties) parses. Passwords are included in plain text. Interceptors, and a
     /// partitioner that was passed to [`partitioner`](Self::partitioner), have no text form and are omitted.
     ///
+    /// The result includes `linger.ms=5` even if you have not set it. Remove that key before you parse the properties again, or durable
+    /// records [wait for that time](crate::manual::producer#when-a-record-leaves).
+    ///
     /// ```
     /// let properties = thalweg::ProducerConfig::new().to_properties();
     /// assert!(properties.contains(&("batch.size", "16384".to_owned())));

@@ -40,7 +40,7 @@ use crate::error::Error;
 use crate::log::DeferredBytes;
 use crate::producer::stats::DirectAppendCounts;
 use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, CachePadded, Mutex, Ordering, Weak};
-use crate::topic::{Partition, UnwrittenProducerBatches};
+use crate::topic::{Partition, UnwrittenProducerBatches, WaiterHistory};
 use crate::types::{Compression, Durability, Offset, TopicPartition};
 
 /// The settings that determine when a batch is closed and how it is written.
@@ -126,6 +126,7 @@ struct QueueState {
     /// queue, so it is dropped together with `partition`.
     last_batch: Option<Arc<SentBatch>>,
     deferral: WriteDeferral,
+    waiter_history: WaiterHistory,
     next_batch_number: u64,
     /// The sort index for the callback of the next record that is appended without batching. Callbacks run in order of
     /// batch number and index. Such a record uses the next batch's number with this negative index, so its callback
@@ -181,6 +182,7 @@ impl PartitionQueue {
                 in_flight: Vec::new(),
                 last_batch: None,
                 deferral: WriteDeferral::default(),
+                waiter_history: WaiterHistory::default(),
                 next_batch_number: 0,
                 next_direct_append_callback_order: i32::MIN,
                 linger_timer_deadline: None,
@@ -300,7 +302,6 @@ impl PartitionQueue {
     /// instead.
     pub(in crate::producer) fn write_now(self: &Arc<Self>, batch: &Arc<SentBatch>) {
         let Some(core) = self.core.upgrade() else { return };
-        batch.partition.on_sender_waits();
         let mut state = self.state.lock();
         if state.open_batch.as_ref().is_some_and(|pending| Arc::ptr_eq(&pending.batch, batch)) {
             self.close_open_batch(&mut state);
@@ -385,7 +386,8 @@ impl QueueState {
 
     /// Returns whether an open batch must be written at once. A closing broker may have stopped the linger timer.
     fn must_not_linger(&self, core: &ProducerCore) -> bool {
-        let is_prompt = self.open_batch.as_ref().is_some_and(|pending| pending.is_prompt);
+        let is_prompt =
+            self.open_batch.as_ref().or(self.closed_batches.back()).is_some_and(|pending| pending.is_prompt);
         (self.limits.linger.is_zero() && !is_prompt) || core.memory.has_waiters() || core.is_broker_closing()
     }
 }
@@ -393,10 +395,15 @@ impl QueueState {
 impl UnwrittenProducerBatches for PartitionQueue {
     fn write(&self) -> bool {
         let (Some(core), Some(this)) = (self.core.upgrade(), self.this.upgrade()) else { return false };
-        let end = {
+        let is_retrying = self.writer.lock().retrying.is_some();
+        let (end, limits) = {
             let mut state = self.state.lock();
-            self.close_open_batch(&mut state);
-            state.next_batch_number
+            match state.open_batch.as_ref().filter(|pending| pending.is_prompt && is_retrying) {
+                // It cannot leave yet, and a batch for each record would soon exhaust `buffer.memory`.
+                Some(&PendingBatch { linger_deadline, .. }) => this.schedule_timer(&mut state, &core, linger_deadline),
+                None => self.close_open_batch(&mut state),
+            }
+            (state.next_batch_number, state.limits)
         };
         let mut is_awaited = false;
         loop {
@@ -406,6 +413,10 @@ impl UnwrittenProducerBatches for PartitionQueue {
                     if completed.are_awaited() || !self.callbacks.is_empty() {
                         self.unnotified.lock().push(completed);
                         is_awaited = true;
+                        if limits.leaves_with_next_sync && limits.acks != Acks::All {
+                            // These results must not wait for the sync, nor the sync for their callbacks.
+                            this.schedule_timer(&mut self.state.lock(), &core, core.engine.clock.instant());
+                        }
                     }
                     if is_last && !self.is_shutting_down(&core) {
                         break;

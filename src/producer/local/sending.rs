@@ -578,9 +578,9 @@ impl ProducerCore {
         let all_completed = self.write_and_wait(queues, deadline);
         let mut targets = Vec::new();
         let mut outcome = Ok(());
+        queues.iter().for_each(|queue| queue.on_sender_waits(self));
         let written = queues.iter().filter_map(|queue| queue.last_append_end_offset());
         for (partition, end) in written.filter(|(partition, _)| partition.check_exists().is_ok()) {
-            partition.on_sender_waits();
             match partition.is_acknowledgeable(end) {
                 Ok(true) => {}
                 Ok(false) => targets.push((partition, end)),

@@ -7,9 +7,11 @@ use super::reclaimer::SpaceReclaimer;
 use super::seal_thread::{SealTask, SealThread};
 use super::sync_thread::SyncThread;
 use crate::clock::Clock;
+use crate::collections::HashMap;
 use crate::log::{JournalContext, SharedJournal};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::topic::partition::Partition;
+use crate::types::Offset;
 use crate::wait::DueQueue;
 
 /// After a prompt sync, the next one waits for as long as that one took, but for at most this time.
@@ -226,7 +228,10 @@ impl Flusher {
             }
         }
         let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.urgency)?));
-        let targets: Vec<_> = due.iter().filter_map(begin).collect();
+        let mut targets: Vec<_> = due.iter().filter_map(begin).collect();
+        if (1..due.len()).contains(&prompt().count()) {
+            targets = merge_duplicates(targets);
+        }
         let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
         if let Some(started) = started {
             let end = pause_end(started, clock.instant(), prompt().count());
@@ -277,6 +282,19 @@ impl Flusher {
         self.seal_thread.stop();
         self.journal.stop();
     }
+}
+
+/// Keeps the highest target of each partition. The journal would take one partition that is listed twice for two.
+fn merge_duplicates(targets: Vec<(Arc<Partition>, Offset)>) -> Vec<(Arc<Partition>, Offset)> {
+    let (mut merged, mut indexes) = (Vec::new(), HashMap::<usize, usize>::default());
+    for (partition, end) in targets {
+        let index = *indexes.entry(Arc::as_ptr(&partition).addr()).or_insert(merged.len());
+        match merged.get_mut(index) {
+            Some((_, merged_end)) => *merged_end = end.max(*merged_end),
+            None => merged.push((partition, end)),
+        }
+    }
+    merged
 }
 
 /// Returns when the pause after a prompt sync of `partition_count` partitions ends.

@@ -1,7 +1,7 @@
 //! Prompt syncs: the flush thread makes a record durable as soon as the device is free, although its sender does not wait for it.
 //!
-//! A sender that is about to wait is faster on its own, because it needs no other thread and only one sync. A partition therefore
-//! requests no prompt sync while its senders keep waiting. If they stop, the linger timer and the delayed sync cover the record.
+//! A sender that is about to wait is faster on its own, because it needs no other thread and only one sync. No prompt sync is
+//! therefore requested while the senders keep waiting. If they stop, the linger timer and the delayed sync cover the record.
 
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,11 @@ const WAITER_DELAY_MAX: Duration = Duration::from_millis(1);
 /// The number of consecutive waiters after which the next one is expected.
 const WAITERS_TO_EXPECT_NEXT: Cap<u8> = Cap::new(3, 2);
 
-/// Predicts whether a sender will wait for a partition's next record. A wrong prediction costs only time.
+/// Predicts whether a sender will wait for the next record. A wrong prediction costs only time.
+///
+/// A partition has one for the records that are appended at once. Each producer has its own, because another's waiter would not write its batch.
 #[derive(Debug, Default)]
-pub(super) struct WaiterHistory {
+pub(crate) struct WaiterHistory {
     /// The time of the first record since the last waiter.
     unawaited_since: Option<Instant>,
     consecutive_waiters: u8,
@@ -27,14 +29,14 @@ pub(super) struct WaiterHistory {
 
 impl WaiterHistory {
     /// Counts a record, and returns whether a waiter is expected for it.
-    fn on_record(&mut self, now: Instant) -> bool {
+    pub(crate) fn on_record(&mut self, now: Instant) -> bool {
         if *self.unawaited_since.get_or_insert(now) + WAITER_DELAY_MAX < now {
             self.consecutive_waiters = 0;
         }
         WAITERS_TO_EXPECT_NEXT.get() <= self.consecutive_waiters
     }
 
-    fn on_waiter(&mut self, now: impl FnOnce() -> Instant) {
+    pub(crate) fn on_waiter(&mut self, now: impl FnOnce() -> Instant) {
         if let Some(since) = self.unawaited_since.take() {
             let is_in_time = now() <= since + WAITER_DELAY_MAX;
             self.consecutive_waiters = if is_in_time { self.consecutive_waiters.saturating_add(1) } else { 0 };
@@ -53,30 +55,25 @@ impl Partition {
         }
     }
 
-    /// Requests a prompt sync for a producer's batch that was opened at `opened`. The batch accepts records until the flush thread
+    /// Requests a prompt sync for a producer's open batch. The batch accepts records until the flush thread
     /// writes it, just before the sync.
     pub(crate) fn request_prompt_write_and_sync<B: UnwrittenProducerBatches + 'static>(
         self: &Arc<Self>,
         batches: &Arc<B>,
-        opened: Instant,
     ) -> PromptSync {
-        if self.waiter_history.lock().on_record(opened) {
-            return PromptSync::MayBeLate;
-        }
         self.flush_state.queue_batches(Arc::<B>::downgrade(batches));
         self.queue_prompt_sync()
     }
 
     /// Records that a sender waits for its records in this partition.
-    pub(crate) fn on_sender_waits(&self) {
+    pub(super) fn on_sender_waits(&self) {
         self.waiter_history.lock().on_waiter(|| self.clock.instant());
     }
 
-    /// Starts a prompt sync by writing the producers' batches. Woken tasks may run on this thread, so the caller must hold no lock.
+    /// Starts a prompt sync by writing the producers' batches.
     pub(in crate::topic) fn write_for_prompt_sync(&self) {
         self.flush_state.clear_pending_flush(FlushUrgency::Prompt);
         self.write_queued_batches();
-        self.flush_state.notify_written_batches(); // `acks=1` does not wait for the sync
     }
 
     fn queue_prompt_sync(self: &Arc<Self>) -> PromptSync {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thalweg::scheduler::{elapsed, thread};
-use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::simulation::{Background, SimulatedDisk, SyncPoint};
 use thalweg::{
     Ack, Acks, Broker, BrokerConfig, Compression, Durability, Offset, Producer, ProducerConfig, ProducerRecord,
     TopicConfig, TopicPartition,
@@ -208,4 +208,64 @@ fn record_of_a_connected_producer_is_synced_at_once() {
             }
         });
     }
+}
+
+#[test]
+fn waiters_of_another_producer_do_not_delay_a_record() {
+    with_topic(Durability::Fsync, |fixture| {
+        let [waiting, other] = [(); 2].map(|()| fixture.producer(ProducerConfig::new()));
+        (0..10).for_each(|_| _ = waiting.send(record()).unwrap().wait().unwrap());
+        assert_eq!(millis_until_acknowledged(&other.send(record()).unwrap()), 0);
+    });
+}
+
+#[test]
+fn sender_that_waits_only_for_the_write_still_gets_prompt_syncs() {
+    with_topic(Durability::Fsync, |fixture| {
+        let producer = fixture.producer(ProducerConfig::new().acks(Acks::Leader));
+        for count in 1..10 {
+            producer.send(record()).unwrap().wait().unwrap();
+            thread::sleep(MOMENT);
+            assert_eq!(fixture.visible_end("t"), count);
+        }
+    });
+}
+
+#[test]
+fn slow_callback_of_a_written_record_does_not_delay_its_sync() {
+    with_topic(Durability::Fsync, |fixture| {
+        let producer = fixture.producer(ProducerConfig::new().acks(Acks::Leader));
+        producer.send(record()).unwrap().on_complete(|_| thread::sleep(100 * MS));
+        thread::sleep(MOMENT);
+        assert_eq!(fixture.visible_end("t"), 1);
+    });
+}
+
+#[test]
+fn records_with_callbacks_in_one_partition_do_not_use_the_journal() {
+    with_topic(Durability::Fsync, |fixture| {
+        let producer = fixture.producer(ProducerConfig::new());
+        fixture.disk.set_sync_time(Duration::from_micros(300));
+        for _ in 0..2000 {
+            producer.send(record()).unwrap().on_complete(|result| assert!(result.is_ok()));
+            thread::sleep(Duration::from_micros(50));
+        }
+        producer.flush().unwrap();
+        assert_eq!(fixture.disk.count(SyncPoint::Journal), 0);
+    });
+}
+
+#[test]
+fn records_share_batches_while_the_disk_is_full() {
+    with_topic(Durability::Fsync, |fixture| {
+        let producer = fixture.producer(ProducerConfig::new());
+        fixture.disk.set_capacity(Some(0));
+        for _ in 0..500 {
+            producer.send(record()).unwrap().detach();
+            thread::sleep(Duration::from_micros(200));
+        }
+        fixture.disk.set_capacity(None);
+        producer.flush().unwrap();
+        assert!(fixture.log_end() == 500 && batch_count(&producer) < 40, "{} batches", batch_count(&producer));
+    });
 }

@@ -35,6 +35,7 @@ impl PartitionQueue {
             }
         }
         self.write_closed_batches(core);
+        self.notify_written();
         if let Some(partition) = overdue {
             partition.request_prompt_sync(); // the expected waiter has not come
         }
