@@ -1,6 +1,6 @@
 //! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
 //! are unfinished. With a limit above one, a record that waits for a retry or for another job does not count, because such a
-//! limit promises no order.
+//! limit promises no order. If its key is busy when it is due, it joins the end of the line, so that retries cannot starve other records.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -29,8 +29,15 @@ pub(super) struct PerKeyOrdering {
 #[derive(Clone, Debug, Default)]
 struct KeyQueue {
     heads: Vec<Offset>,
-    /// The first and last offset of each range of consecutive blocked records with this key, in order.
+    /// The first and last offset of each range of consecutive blocked records with this key, in the order of their turns.
     blocked_offset_runs: VecDeque<(Offset, Offset)>,
+}
+
+/// Where a blocked record joins the line of its key. With a limit of one, its offset decides that instead.
+#[derive(Clone, Copy)]
+enum Place {
+    Front,
+    End,
 }
 
 impl PerKeyOrdering {
@@ -39,16 +46,21 @@ impl PerKeyOrdering {
     pub(super) fn admit_or_block_behind_same_key(&mut self, key: u64, offset: Offset, delivery_count: i16) -> bool {
         let is_blocked = self.would_block(key, offset);
         if is_blocked {
-            self.block(key, offset, delivery_count);
+            self.block(key, offset, delivery_count, Place::End);
         } else {
             self.add_head(key, offset);
         }
         !is_blocked
     }
 
-    fn block(&mut self, key: u64, offset: Offset, delivery_count: i16) {
+    fn block(&mut self, key: u64, offset: Offset, delivery_count: i16, place: Place) {
+        let is_in_offset_order = self.retries_keep_their_turn();
         let runs = &mut self.queue_by_key_hash.entry(key).or_default().blocked_offset_runs;
-        let index = runs.partition_point(|(first, _)| *first < offset);
+        let index = match place {
+            _ if is_in_offset_order => runs.partition_point(|(first, _)| *first < offset),
+            Place::Front => 0,
+            Place::End => runs.len(),
+        };
         match index.checked_sub(1).and_then(|before| runs.get_mut(before)) {
             Some((_, last)) if *last + 1 == offset => *last = offset,
             _ => {
@@ -91,9 +103,9 @@ impl PerKeyOrdering {
             });
         }
         surplus.sort_unstable();
-        for &(offset, key, count) in &surplus {
+        for &(offset, key, count) in surplus.iter().rev() {
             self.key_hash_by_head.remove(&offset);
-            self.block(key, offset, count);
+            self.block(key, offset, count, Place::Front);
         }
         surplus.into_iter().map(|(offset, ..)| offset).collect()
     }
@@ -120,11 +132,16 @@ impl PerKeyOrdering {
     /// limit unblocks, in offset order. A lower limit leaves the existing heads as they are.
     pub(super) fn set_concurrency(&mut self, limit: usize) -> Vec<(Offset, i16)> {
         let mut unblocked = Vec::new();
-        if std::mem::replace(&mut self.extra_heads, limit.saturating_sub(1)) < self.extra_heads {
+        let previous = std::mem::replace(&mut self.extra_heads, limit.saturating_sub(1));
+        if previous < self.extra_heads {
             for key in self.queue_by_key_hash.keys().copied().collect::<Vec<_>>() {
                 unblocked.extend(std::iter::from_fn(|| self.unblock_next(key)));
             }
             unblocked.sort_unstable();
+        } else if 0 < previous && self.retries_keep_their_turn() {
+            for queue in self.queue_by_key_hash.values_mut() {
+                queue.blocked_offset_runs.make_contiguous().sort_unstable();
+            }
         }
         unblocked
     }
@@ -262,6 +279,18 @@ mod tests {
         assert_eq!(order.set_concurrency(4), [(3, 0), (4, 0)]);
         assert_eq!(order.set_concurrency(1), []);
         assert_eq!([0, 2, 3, 4].map(|head| order.finish_and_unblock_next(head)), [None, None, None, Some((5, 0))]);
+    }
+
+    #[test]
+    fn retry_joins_the_end_of_the_line_until_the_limit_drops_to_one() {
+        let mut order = PerKeyOrdering::default();
+        order.set_concurrency(2);
+        let admitted = [10, 11, 12, 5, 14, 3].map(|offset| order.admit_or_block_behind_same_key(1, offset, 0));
+        assert_eq!(admitted, [true, true, false, false, false, false]);
+        assert_eq!(order.finish_and_unblock_next(10), Some((12, 0)));
+        order.set_concurrency(1);
+        let next = [11, 12, 3, 5].map(|head| order.finish_and_unblock_next(head).map(|(offset, _)| offset));
+        assert_eq!(next, [None, Some(3), Some(5), Some(14)]);
     }
 
     #[test]

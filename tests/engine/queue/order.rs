@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use thalweg::queue::{Delivery, Queue, QueueConfig, ShareConsumerConfig, ShareRecordState};
-use thalweg::simulation::Background;
+use thalweg::queue::{Delivery, Priority, Queue, QueueConfig, ShareConsumerConfig, ShareRecordState};
+use thalweg::simulation::{Background, TestBroker};
 use thalweg::{ProducerRecord, TopicPartition};
 
 use crate::search_size::search_size;
@@ -179,4 +179,38 @@ fn take_async_in_a_loop_yields_to_executor() {
     assert!(90 < queue.len().unwrap());
     block_on(task);
     assert_eq!(queue.len().unwrap(), 0);
+}
+
+/// Runs 20 jobs of one key that keep postponing themselves, and returns how often they ran before a later job with that key.
+fn polls_before_later_job(limit: usize, delay: Duration, priorities: [Priority; 2]) -> usize {
+    let broker = TestBroker::open().unwrap();
+    let queue = broker.queue_with("q", QueueConfig::new().concurrency_per_key(limit)).unwrap();
+    let push = |text, priority| _ = queue.job(text).key("k").priority(priority).push().wait().unwrap();
+    (0..20).for_each(|_| push("poll", priorities[0]));
+    push("later", priorities[1]);
+    let mut polls = 0;
+    while polls < 1000 {
+        let running = Vec::from_iter(std::iter::from_fn(|| try_take(&queue)));
+        assert!(running.len() <= limit);
+        if running.iter().any(|job| job.text() == "later") {
+            break;
+        }
+        broker.advance(2 * SECOND);
+        polls += running.len();
+        running.into_iter().for_each(|job| job.postpone(delay).wait().unwrap());
+    }
+    polls
+}
+
+#[test]
+fn postponed_jobs_do_not_starve_a_later_job_with_their_key() {
+    for (limit, delay) in [(2, Duration::ZERO), (4, Duration::ZERO), (4, 5 * SECOND)] {
+        assert_eq!(polls_before_later_job(limit, delay, [Priority::Normal; 2]), 20, "{limit} {delay:?}");
+        for priorities in
+            [[Priority::High, Priority::Low], [Priority::High, Priority::Normal], [Priority::Low, Priority::High]]
+        {
+            let polls = polls_before_later_job(limit, delay, priorities);
+            assert!(polls <= 40, "{polls} polls with {limit} {delay:?} {priorities:?}");
+        }
+    }
 }

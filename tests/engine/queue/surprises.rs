@@ -51,6 +51,9 @@ fn due_retry_waits_for_a_free_slot_of_its_key() {
     broker.advance(Duration::from_secs(1));
     assert!(take_all(&queue).is_empty());
     running.remove(0).accept().wait().unwrap();
+    let older = take_all(&queue);
+    assert_eq!(texts(&older), ["4"], "this job became runnable before the retries");
+    running.remove(0).accept().wait().unwrap();
     assert_eq!(texts(&take_all(&queue)), ["0"]);
 }
 

@@ -96,6 +96,7 @@ impl Jobs {
             self.check_job_may_start(number, now);
             self.check_keys_are_free(number, now);
             self.check_queue_may_start_job(number, now);
+            self.check_was_not_starved(number, now);
         }
         self.jobs[number].wait = Default::default();
         self.jobs[number].runs.push(Run { start: now, end: None, retry_after: None });
@@ -204,6 +205,33 @@ impl Jobs {
             assert!(
                 !has_waited || !was_overtaken || 1 < self.environment.plan.jobs_per_key,
                 "job#{number} gets a key for which the High job#{high} waits"
+            );
+        }
+    }
+
+    /// Checks a job's first start. A job that runs again goes behind those that are waiting, so it cannot keep overtaking them.
+    fn check_was_not_starved(&self, number: usize, now: Moment) {
+        /// One run may have been waiting longer, and the next can become due before the turn of the key passes on.
+        const OVERTAKING_RUNS_MAX: usize = 2;
+
+        let (job, plan) = (&self.jobs[number], &self.environment.plan);
+        let is_plain = job.options.due.is_none() && job.options.key.is_none() && job.recurs_at.is_none();
+        let is_first_start =
+            job.runs.is_empty() && job.crashes == 0 && job.redriven.is_none() && self.rewound < job.pushed;
+        let is_calm = !self.is_disturbed(job) && !self.environment.clock.has_jumped_since(job.pushed);
+        let Some(stored) = job.stored.filter(|_| is_plain && is_first_start && is_calm) else { return };
+        let is_limited = plan.has(Feature::KeyLimit) && job.options.record_key.is_some();
+        let competes = |other: &Job| {
+            other.options.priority == job.options.priority
+                && (!is_limited || 1 < plan.jobs_per_key && other.options.record_key == job.options.record_key)
+        };
+        let overtakes =
+            |run: &&Run| self.is_before_acquisition(stored, run.start) && self.is_before_acquisition(run.start, now);
+        for (other_number, other) in self.jobs.iter().enumerate().filter(|(_, other)| competes(other)) {
+            let count = self.undisturbed_runs(other).filter(overtakes).count();
+            assert!(
+                count <= OVERTAKING_RUNS_MAX,
+                "job#{other_number} has run {count} times while job#{number} was waiting"
             );
         }
     }
