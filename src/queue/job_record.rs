@@ -87,7 +87,9 @@ impl JobRecord {
     /// Returns the job as a [dead letter](crate::manual::queue#dead-letters), for a worker of the queue `dlq.<queue>`. The letter
     /// has the original job's id and the reason of its last failure. Returns `None` for any other job.
     pub fn dead_letter(&self) -> Option<DeadLetter> {
-        DeadLetter::new(self.to_stored())
+        let mut letter = self.to_stored();
+        crate::share::restore_letter_headers(&mut letter.headers);
+        DeadLetter::new(letter)
     }
 
     /// Returns an owned copy of the record, for example for

@@ -9,8 +9,8 @@ use crate::jobs::{ID_HEADER, RedriveDecision};
 use crate::record::BatchBuilder;
 use crate::schedule::read_batch;
 use crate::share::{
-    DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, Priority, append_dead_letter_or_redriven_record,
-    finish_dead_letter_or_redriven_record,
+    DEAD_LETTER_PREFIX, INNER_LETTER_PREFIX, JOB_HEADER_PREFIX, Priority, append_dead_letter_or_redriven_record,
+    finish_dead_letter_or_redriven_record, nest_letter_headers,
 };
 use crate::sync::Arc;
 use crate::topic::{Patience, SpaceRequest, WriteKind, check_topic_name, none_if_unknown};
@@ -102,16 +102,17 @@ impl<'a> DeadLetterRedrive<'a> {
         // Anywhere but in its own queue, the record is a new job without a key.
         let now = self.engine.clock.now();
         let id_header = queue.as_ref().map(|(id, _)| (ID_HEADER, id.to_string()));
+        let (topics, is_origin) = (&self.engine.topics, name == origin.topic());
         let is_kept = |name: &str| match &id_header {
+            _ if name.starts_with(DEAD_LETTER_PREFIX) => is_origin && name.starts_with(INNER_LETTER_PREFIX),
             Some((id_name, _)) => name != *id_name,
             None => !name.starts_with(JOB_HEADER_PREFIX),
         };
-        let headers = record.headers.iter().filter(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX) && is_kept(name));
+        let headers = record.headers.iter().filter(|(name, _)| is_kept(name));
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
         let headers = id_header.iter().map(|(name, id)| (*name, Some(id.as_bytes()))).chain(headers);
         let mut batch = BatchBuilder::new();
         batch.push(now, key, record.value.as_deref(), headers);
-        let (topics, is_origin) = (&self.engine.topics, name == origin.topic());
         let batch = finish_dead_letter_or_redriven_record(topics, partition, &mut batch, key.is_some(), is_origin)?;
         let Some((id, queue)) = queue else {
             let end = append_dead_letter_or_redriven_record(partition, batch)?;
@@ -132,7 +133,10 @@ impl<'a> DeadLetterRedrive<'a> {
         // If the topic was deleted and recreated, the record at this offset is an unrelated one. Detect that by its
         // timestamp.
         let record = record.filter(|record| dead.may_match_original_timestamp(record.timestamp()));
-        Ok(record.map(|record| to_consumed_record(records.partition(), &record)))
+        let Some(record) = record else { return Ok(None) };
+        let mut original = to_consumed_record(records.partition(), &record);
+        nest_letter_headers(&mut original.headers, dead.origin.partition(), dead.offset);
+        Ok(Some(original))
     }
 }
 

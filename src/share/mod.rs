@@ -56,6 +56,9 @@ pub(crate) mod wire;
 
 pub use ack::ShareAck;
 pub(crate) use dead_letters::handled::LetterHandling;
+pub(crate) use dead_letters::nested::{
+    INNER_PREFIX as INNER_LETTER_PREFIX, nest_letter_headers, restore_letter_headers,
+};
 #[cfg(feature = "kafka")]
 pub(crate) use dead_letters::topic::get_or_create as get_or_create_dead_letter_topic;
 pub(crate) use dead_letters::topic::{

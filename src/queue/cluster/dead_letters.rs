@@ -14,7 +14,7 @@ use crate::client_types::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::queue::{DeadLetter, Redriven};
-use crate::share::DEAD_LETTER_PREFIX;
+use crate::share::{DEAD_LETTER_PREFIX, INNER_LETTER_PREFIX, nest_letter_headers};
 use crate::topic::none_if_unknown;
 use crate::types::{Offset, TopicPartition};
 
@@ -86,13 +86,15 @@ impl ClusterQueue {
         let (sent, missing) = self.handle_letters(filter, handling, |dead| {
             let (id, mut record) = if dead.contains_original_record() {
                 (dead.job_id(), dead.letter)
-            } else if let Some(job) = self.read_original(&mut reader, &dead)? {
+            } else if let Some(mut job) = self.read_original(&mut reader, &dead)? {
+                nest_letter_headers(&mut job.record.headers, dead.origin.partition(), dead.offset);
                 (Some(job.id), job.record)
             } else {
                 return Ok(None);
             };
             record.timestamp = SystemClock.now();
-            record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+            let is_inner = |name: &str| config.is_some() && name.starts_with(INNER_LETTER_PREFIX);
+            record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX) || is_inner(name));
             Ok(Some(match id.zip(config.as_ref()) {
                 Some((id, config)) => {
                     PortableJob { record, id, deliveries: None, due_at: None }.arrival(&retry, config)

@@ -15,7 +15,8 @@ use crate::queue::content_bytes;
 use crate::schedule::ScheduledId;
 use crate::share::attempts::DeliveryCount;
 use crate::share::{
-    DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER, JobLocation, Priority,
+    DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER, INNER_LETTER_PREFIX, JobLocation,
+    Priority, nest_letter_headers,
 };
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
@@ -220,7 +221,8 @@ pub(super) fn dead_letter_of(
 ) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
     let reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX);
-    letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+    nest_letter_headers(&mut letter.headers, record.partition.partition(), record.offset);
+    letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX) || name.starts_with(INNER_LETTER_PREFIX));
     letter.headers.extend(origin_headers(record, queue, deliveries.into(), &reason));
     letter
 }

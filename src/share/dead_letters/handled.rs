@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
+use super::nested::LetterKind;
 use super::topic::redrive_tracking_group_id;
 use super::waiting::WaitingLetters;
 use super::writer::{DeadLetterWriterGuard, HEADER_PREFIX};
@@ -15,6 +16,7 @@ use crate::cap::Cap;
 use crate::collections::SharedSort;
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::Records;
 use crate::record::Record;
 use crate::share::groups::ShareGroups;
 use crate::share::in_flight::merge_adjacent;
@@ -23,7 +25,7 @@ use crate::share::queue::Priority;
 use crate::share::state::record::{RecordState, StateRange, Update};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
-use crate::types::Offset;
+use crate::types::{Offset, TopicPartition};
 
 /// The maximum number of dead letters that are redriven or discarded with one fsync.
 const DEAD_LETTERS_HANDLED_PER_SYNC: Cap<usize> = Cap::new(500, 2);
@@ -164,6 +166,32 @@ impl ShareGroups {
 }
 
 impl SharePartition {
+    /// Withdraws the dead letters among `records` that were redriven or discarded, so that the workers of a queue of dead letters get
+    /// only what its listing shows. Returns whether there were any. The caller must not hold the state lock.
+    pub(in crate::share) fn withdraw_handled_letters(&self, records: &Records) -> Result<bool> {
+        let mut has_withdrawn = false;
+        for (offset, kind) in records.iter().map_while(|record| Some((record.offset(), LetterKind::of(&record)?))) {
+            let Some(end) = self.end_of_handled_letters(offset, kind)? else { continue };
+            let in_flight = &mut self.state.lock().in_flight;
+            in_flight.mark_withdrawn(offset, false);
+            in_flight.withdraw_gap(offset + 1..end); // one write then passes over any number of letters
+            has_withdrawn = true;
+        }
+        Ok(has_withdrawn)
+    }
+
+    /// Returns the end of the consecutive handled letters that start with the record at `offset`, or `None` if its letter is open.
+    fn end_of_handled_letters(&self, offset: Offset, kind: LetterKind) -> Result<Option<Offset>> {
+        let Some(groups) = self.group.context.state_log.share_groups() else { return Err(Error::closed()) };
+        let LetterKind::Copy { partition, offset: original } = kind else {
+            let end = groups.next_unhandled_offset_finder(&self.partition)?(offset);
+            return Ok((offset < end).then_some(end));
+        };
+        let name = TopicPartition::new(self.name().topic(), partition);
+        let Some(partition) = self.group.context.topics.find_partition(&name)? else { return Ok(None) };
+        Ok((original < groups.next_unhandled_offset_finder(&partition)?(original)).then_some(offset + 1))
+    }
+
     fn is_redriven_or_discarded(&self, offset: Offset) -> bool {
         self.state.lock().in_flight.is_finished(offset)
     }

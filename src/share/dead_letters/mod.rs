@@ -3,6 +3,7 @@
 //! - [`writer`] appends them to the group's dead-letter topic.
 //! - [`topic`] creates and configures those topics.
 //! - [`handled`] tracks which dead letters were redriven or discarded.
+//! - [`nested`] keeps the original job's id and reason when a worker fails on a dead letter.
 //! - [`positions`] finds them among other records, so that retention keeps only them.
 //! - [`waiting`] lets a redrive or a discard reach the records whose letters a full store has refused.
 //!
@@ -10,6 +11,7 @@
 //! lose one.
 
 pub(super) mod handled;
+pub(super) mod nested;
 pub(super) mod positions;
 pub(super) mod topic;
 mod waiting;

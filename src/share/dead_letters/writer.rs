@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
+use super::nested::nest_letter_headers;
 use super::topic::{append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, get_or_create};
 use crate::cap::Cap;
 use crate::error::{Error, ErrorKind, Result};
@@ -351,11 +352,13 @@ impl SharePartition {
         let dlq_headers: Vec<_> =
             dlq_headers.chain(job_id.map(|id| (JOB_ID_HEADER.to_owned(), id.to_owned()))).collect();
         let copied_headers = copied.into_iter().flat_map(Record::headers);
-        let copied_headers: Vec<_> = copied_headers.map(|header| (header.key().into_owned(), header.value())).collect();
+        let mut copied_headers: Vec<_> =
+            copied_headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect();
+        nest_letter_headers(&mut copied_headers, name.partition(), failed.offset);
         let copied_headers = copied_headers.iter().filter(|(name, _)| {
             name != EMPTY_ORIGINAL_RECORD_HEADER && !dlq_headers.iter().any(|(dlq_headers, _)| dlq_headers == name)
         });
-        let headers = copied_headers.map(|(name, value)| (name.as_str(), *value));
+        let headers = copied_headers.map(|(name, value)| (name.as_str(), value.as_deref()));
         let headers = headers.chain(dlq_headers.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes()))));
         let mut headers: Vec<_> = headers.collect();
         let (key, value) = (copied.and_then(Record::key), copied.and_then(Record::value));

@@ -229,6 +229,9 @@ impl SharePartition {
                 (may_have_new_records, attempts) = (false, 0); // retries must not wait for records that an open transaction hides
                 continue;
             }
+            if rules.is_for_queue && self.withdraw_handled_letters(&records)? {
+                continue; // the next plans archive them
+            }
             let admission = self.inspect_first_job(&mut records);
             if admission == Admission::Withdraw
                 && let Some(record) = records.iter().next()
