@@ -179,7 +179,7 @@ requests! { |call, session, engine|
     SetJobProgress => respond(session.jobs.set_progress(call)),
     WatchJobs => task_for(Requester::Worker, Rc::clone(session.jobs).watch(call)),
     ReclaimJobs => respond(session.jobs.reclaim(&call, session.workers)),
-    ClosePool => respond(session.jobs.close_pool(&call)),
+    ClosePool => Handling::End(Rc::clone(session.jobs).close_pool(call).map(|result| result.map(|count| encode(&count))).boxed_local()),
 
     ListTopics => administer(call),
     CreateTopic => administer(call),

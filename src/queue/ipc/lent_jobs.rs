@@ -19,7 +19,7 @@ use crate::share::attempts::Blame;
 use crate::share::{AckAction, DeliveryStanding};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::check_topic_name;
-use crate::wait::Waiter;
+use crate::wait::{Waiter, Waiters};
 
 /// The largest number of open pools of a session.
 const POOLS_MAX: usize = 1000;
@@ -56,6 +56,10 @@ pub(crate) struct LentJobs {
     engine: Arc<Engine>,
     pools: RefCell<HashMap<u64, Arc<WorkerPool>>>,
     deliveries: RefCell<HashMap<DeliveryNumber, Lent>>,
+    /// The pool of each job whose end has arrived, but still waits for the sync of its result.
+    ending: RefCell<HashMap<DeliveryNumber, u64>>,
+    /// Woken when a job leaves `ending`.
+    end_waiters: Waiters,
     last_delivery: Cell<DeliveryNumber>,
     /// Set if the client claims its jobs from the next owner. Those of release 58814e4d do not.
     process: OnceCell<Arc<WorkerProcess>>,
@@ -78,6 +82,8 @@ impl LentJobs {
             engine: Arc::clone(engine),
             pools: RefCell::default(),
             deliveries: RefCell::default(),
+            ending: RefCell::default(),
+            end_waiters: Waiters::default(),
             last_delivery: Cell::new(random_uuid().as_u64_pair().0),
             process: OnceCell::new(),
             is_closed: Cell::new(false),
@@ -170,7 +176,7 @@ impl LentJobs {
 
     pub(crate) async fn end(self: Rc<Self>, request: EndJob) -> Result<()> {
         let removed = self.deliveries.borrow_mut().remove(&request.delivery);
-        let mut delivery = removed.ok_or_else(unknown_delivery_error)?.delivery;
+        let Lent { mut delivery, pool, .. } = removed.ok_or_else(unknown_delivery_error)?;
         delivery.release_on_drop();
         let Some(end) = request.end else { return Ok(()) };
         if let Some(result) = request.result {
@@ -180,7 +186,10 @@ impl LentJobs {
                 Err(error) => tracing::warn!("the result of job {} is not stored: {error}", delivery.id()),
             }
         }
+        self.ending.borrow_mut().insert(request.delivery, pool);
         let mut ack = delivery.submit_async(end).await;
+        self.ending.borrow_mut().remove(&request.delivery);
+        self.end_waiters.wake_all();
         if request.waits_for_sync { ack.await } else { ack.try_wait().unwrap_or(Ok(())) }
     }
 
@@ -217,13 +226,23 @@ impl LentJobs {
         changed.collect()
     }
 
-    pub(crate) fn close_pool(&self, request: &ClosePool) -> Result<u64> {
+    /// Releases the jobs of a pool that have not ended, and returns their number.
+    pub(crate) async fn close_pool(self: Rc<Self>, request: ClosePool) -> Result<u64> {
         let Some(pool) = self.pools.borrow_mut().remove(&request.pool) else { return Ok(0) };
         pool.gate().begin_close();
         pool.wake_idle_workers();
+        self.wait_for_ends(request.pool).await;
         let released = pool.release_all();
         self.release_where(&|lent| lent.pool == request.pool);
         released
+    }
+
+    async fn wait_for_ends(&self, pool: u64) {
+        let waiter = Arc::<Waiter>::default();
+        while self.ending.borrow().values().any(|ending| *ending == pool) {
+            let _registration = self.end_waiters.register(&waiter);
+            waiter.woken().await;
+        }
     }
 
     /// Releases all jobs without counting their attempts, because the client is closing.

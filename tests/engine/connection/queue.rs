@@ -312,3 +312,24 @@ fn chain_of_connected_workers_drains_a_full_store() {
     uploads.work_until_empty(1, |job| thumbnails.job(job.value()).push().wait().map(drop)).unwrap();
     assert_eq!((thumbnails.len().unwrap(), pair.broker.dead_letters("uploads").unwrap().len()), (count as u64, 0));
 }
+
+#[test]
+fn results_that_a_closing_worker_delivers_to_the_next_owner_are_kept() {
+    let mut pair = Pair::new();
+    let queue = pair.connection.queue("q").unwrap();
+    let ids = [(); 8].map(|()| queue.job("job").push().wait().unwrap().id);
+    let jobs = [(); 8].map(|()| queue.take(LONG).unwrap().unwrap());
+    pair.stop();
+    for job in jobs {
+        job.set_result("result").unwrap();
+        job.accept().detach();
+    }
+    queue.close(Duration::ZERO).unwrap();
+    pair.start();
+    let (local, repeated) = (pair.broker.queue("q").unwrap(), AtomicUsize::new(0));
+    local.work_until_empty(8, |_| _ = repeated.fetch_add(1, Ordering::Relaxed)).unwrap();
+    assert_eq!(repeated.into_inner(), 0);
+    for id in ids {
+        assert_eq!(local.status(id).unwrap(), JobStatus::Done { result: Some(b"result".to_vec()) });
+    }
+}
