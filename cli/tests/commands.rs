@@ -255,6 +255,10 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     broker.close().unwrap();
     assert!(dir.text(&["queue", "redrive", "mails", "--reason", "other"], b"").starts_with("0 dead letters would"));
     assert!(dir.text(&["queue", "redrive", "mails", "--reason", "address"], b"").starts_with("1 dead letter would"));
+    for (command, blank) in [("discard", ""), ("discard", " "), ("redrive", "")] {
+        let (_, error) = dir.run_failing(&["queue", command, "mails", "--reason", blank, "--execute"]);
+        assert!(error.contains("to select all dead letters, leave out --reason"), "{error}");
+    }
     assert_eq!(dir.text(&["queue", "redrive", "mails", "--execute"], b""), "sent 1 again\n");
     assert_eq!(letters(), "");
     assert!(!notices().contains("dead letter"), "{}", notices());

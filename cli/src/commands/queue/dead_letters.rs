@@ -10,7 +10,7 @@ use thalweg::{Connection, ErrorKind};
 
 use super::{check_none_missing, parse_job_id, preview, unknown_queue_error};
 use crate::cli::GlobalOptions;
-use crate::failure::Result;
+use crate::failure::{Result, failed};
 use crate::output::{Output, notice};
 use crate::record_format::insert_as_text_or_base64;
 use crate::table::Table;
@@ -88,7 +88,16 @@ impl LetterFilter {
 }
 
 impl LetterSelection {
+    /// Refuses a reason that is empty or blank. An unset variable of a script produces one, and nearly every letter would match it.
+    fn check_reason(&self) -> Result<()> {
+        if self.filter.reason.as_ref().is_some_and(|text| text.trim().is_empty()) {
+            return failed("--reason is empty, so nothing was changed; to select all dead letters, leave out --reason");
+        }
+        Ok(())
+    }
+
     pub(super) fn redrive(&self, common: &GlobalOptions, to: Option<&str>, out: &mut Output) -> Result<()> {
+        self.check_reason()?;
         if !self.execute {
             if let Some(topic) = to {
                 common.open_read_only()?.topic(topic)?;
@@ -112,6 +121,7 @@ impl LetterSelection {
     }
 
     pub(super) fn discard(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
+        self.check_reason()?;
         if !self.execute {
             return self.preview(common, "discarded", out);
         }
