@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, OwnedResourceSpecifier, ResourceSpecifier};
-use rdkafka::client::{Client, ClientContext, DefaultClientContext};
+use rdkafka::admin::{NewPartitions, OwnedResourceSpecifier, ResourceSpecifier};
+use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
@@ -13,9 +13,11 @@ use rdkafka::metadata::{Metadata, MetadataTopic};
 use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
+use super::admin_route::{AdminAttempt, AdminRoute, RequestError, sole_result};
 use super::error_mapping::is_leader_change;
 use super::failure::{classify, cluster_error, config_failure, is_transient};
 use super::native::{NativeError, create_topic, describe_group_settings, describe_topic, list_offsets};
+use super::replication::Replication;
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
@@ -24,6 +26,7 @@ use crate::record::Record;
 use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
+use crate::wait::block_on;
 
 /// Timeout of a single request to the cluster. Callers that need to wait longer repeat the request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +52,7 @@ pub(super) const REQUIRED_SETTINGS: [(&str, &str); 5] = [
 /// would auto-create topics.
 pub(super) struct ClusterAdmin {
     pub(super) consumer: BaseConsumer<ErrorCollector>,
-    admin: AdminClient<DefaultClientContext>,
+    admin: AdminRoute,
 }
 
 /// A librdkafka client context that collects the errors which arrive through callbacks.
@@ -119,11 +122,6 @@ pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     client
 }
 
-/// Returns the options of a request that changes topics.
-fn change_options() -> AdminOptions {
-    AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT))
-}
-
 pub(super) fn is_group_denied(error: &KafkaError) -> bool {
     error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed)
 }
@@ -170,7 +168,7 @@ impl ClusterAdmin {
         let mut client = consumer_config(properties);
         let consumer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
         client.set("isolation.level", "read_uncommitted"); // for `list_offsets`
-        Ok(ClusterAdmin { consumer, admin: client.create().map_err(config_failure)? })
+        Ok(ClusterAdmin { consumer, admin: AdminRoute::new(client.create().map_err(config_failure)?) })
     }
 
     /// Classifies `error` as transient or permanent, and adds the latest connection error to its message. The message
@@ -200,11 +198,10 @@ impl ClusterAdmin {
     }
 
     /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
-    fn metadata(&self, topic: Option<&str>) -> Result<Metadata> {
-        let found = self
-            .consumer
-            .fetch_metadata(topic, REQUEST_TIMEOUT)
-            .map_err(|error| self.classify_error("connect", &error))?;
+    pub(super) fn metadata(&self, topic: Option<&str>) -> Result<Metadata> {
+        // librdkafka closes a connection whose request has timed out, so the next attempt goes to another broker.
+        let found = self.admin.read(|attempt| self.consumer.fetch_metadata(topic, attempt.timeout));
+        let found = found.map_err(|error| self.classify_error("connect", &error))?;
         *self.consumer.context().connection_error.lock() = None;
         Ok(found)
     }
@@ -345,19 +342,31 @@ impl ClusterAdmin {
     }
 
     /// Creates a topic on the cluster unless it exists, and returns its partition count there.
-    pub(super) fn ensure_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> Result<i32> {
+    pub(super) fn ensure_topic(
+        &self,
+        name: &str,
+        partition_count: i32,
+        config: &TopicConfig,
+        replication: Option<&Replication>,
+    ) -> Result<i32> {
         if let Some(existing) = self.partition_count(name)? {
             return Ok(existing);
         }
-        if self.create_topic(name, partition_count, config)? {
+        if self.create_topic(name, partition_count, config, replication)? {
             Ok(partition_count)
         } else {
             Ok(self.partition_count(name)?.unwrap_or(partition_count))
         }
     }
 
-    /// Creates a topic. Returns `false` if it already exists.
-    pub(super) fn create_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> Result<bool> {
+    /// Creates a topic, with the cluster's default unless a `replication` is given. Returns `false` if it already exists.
+    pub(super) fn create_topic(
+        &self,
+        name: &str,
+        partition_count: i32,
+        config: &TopicConfig,
+        replication: Option<&Replication>,
+    ) -> Result<bool> {
         // Pass only settings that every Kafka cluster supports. The retention settings must be included: replicated
         // records keep their timestamps, so a shorter default retention on the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
@@ -371,7 +380,7 @@ impl ClusterAdmin {
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| kept.contains(key) && !value.is_empty());
         let settings: Vec<_> = settings.map(|(key, value)| (*key, value.as_str())).collect();
-        self.create_topic_with(name, partition_count, &settings)
+        self.create_topic_with(name, partition_count, &settings, replication)
     }
 
     /// Creates a topic with exactly these settings. Returns `false` if it already exists.
@@ -380,15 +389,18 @@ impl ClusterAdmin {
         name: &str,
         partition_count: i32,
         settings: &[(&str, &str)],
+        replication: Option<&Replication>,
     ) -> Result<bool> {
         let operation = format!("create topic {name} on the cluster");
-        let is_new = match create_topic(self.admin.inner(), name, partition_count, settings, REQUEST_TIMEOUT) {
+        let min_insync = replication.map(|it| it.min_insync_replicas(self)).transpose()?.flatten();
+        let mut settings = settings.to_vec();
+        settings.extend(min_insync.as_deref().map(|count| ("min.insync.replicas", count)));
+        let (client, replicas) = (self.admin.client.inner(), replication.map(|it| it.replicas));
+        let create = |attempt| create_topic(client, name, partition_count, replicas, &settings, attempt);
+        let is_new = match self.admin.change(name, create) {
             Ok(()) => true,
             Err(NativeError { code: RDKafkaErrorCode::TopicAlreadyExists, .. }) => false,
-            // Negative codes are those of librdkafka, for which the state of the connection says more.
-            Err(NativeError { code, .. }) if is_transient(code) && (code as i32) < 0 => {
-                return Err(self.classify_error(&operation, &KafkaError::AdminOp(code)));
-            }
+            Err(error) if error.is_unanswered() => return Err(self.change_error(&operation, &error)),
             Err(NativeError { code, text }) => {
                 let reason = format!("{code}: {}", text.replace(char::is_control, " "));
                 let detail = Some(reason).filter(|reason| !reason.contains(&format!("({text})")));
@@ -405,24 +417,28 @@ impl ClusterAdmin {
     pub(super) fn add_partitions(&self, name: &str, count: i32) -> Result<()> {
         let (operation, request) =
             (format!("add partitions to topic {name}"), NewPartitions::new(name, count.unsigned_abs() as usize));
-        let added = crate::wait::block_on(self.admin.create_partitions([&request], &change_options()));
-        match added.map_err(|error| self.classify_error(&operation, &error))?.pop() {
-            None | Some(Ok(_)) => Ok(()),
-            Some(Err((_, code))) => Err(classify(&operation, &KafkaError::AdminOp(code), None)),
-        }
+        let add = |attempt: AdminAttempt| {
+            sole_result(block_on(self.admin.client.create_partitions([&request], &attempt.options())))
+        };
+        self.admin.change(name, add).map_err(|error| self.change_error(&operation, &error))
+    }
+
+    /// Classifies the error of a change. If no broker has answered, the state of the connection says more than the code.
+    fn change_error(&self, operation: &str, error: &NativeError) -> Error {
+        let cause = KafkaError::AdminOp(error.code);
+        if error.is_unanswered() { self.classify_error(operation, &cause) } else { classify(operation, &cause, None) }
     }
 
     /// Deletes the records of each partition below its offset. The response has an error or the new start for each.
     pub(super) fn delete_records(&self, offsets: &TopicPartitionList) -> KafkaResult<TopicPartitionList> {
-        crate::wait::block_on(self.admin.delete_records(offsets, &change_options()))
+        let at_leaders = AdminAttempt { broker: None, timeout: REQUEST_TIMEOUT };
+        block_on(self.admin.client.delete_records(offsets, &at_leaders.options()))
     }
 
     pub(super) fn delete_topic(&self, name: &str) -> Result<()> {
-        let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &change_options()));
-        match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {
-            None | Some(Ok(_)) => Ok(()),
-            Some(Err((_, code))) => Err(classify(&format!("delete topic {name}"), &KafkaError::AdminOp(code), None)),
-        }
+        let delete =
+            |attempt: AdminAttempt| sole_result(block_on(self.admin.client.delete_topics(&[name], &attempt.options())));
+        self.admin.change(name, delete).map_err(|error| self.change_error(&format!("delete topic {name}"), &error))
     }
 
     /// Returns all settings of a topic, retrying briefly while the response is empty.
@@ -445,7 +461,10 @@ impl ClusterAdmin {
     /// Returns the lock duration of a share group if it starts at the first record, as each queue of release `58814e4d` does.
     pub(super) fn share_lock_duration(&self, group: &str) -> Result<Option<Duration>> {
         use RDKafkaErrorCode::{InvalidRequest, UnsupportedFeature, UnsupportedVersion};
-        let settings = match describe_group_settings(self.admin.inner(), group) {
+        let settings = match self
+            .admin
+            .read(|attempt| describe_group_settings(self.admin.client.inner(), group, attempt))
+        {
             Ok(settings) => settings,
             Err(NativeError { code: InvalidRequest | UnsupportedFeature | UnsupportedVersion, .. }) => return Ok(None), // before Kafka 4.0
             Err(NativeError { code, text }) => {
@@ -475,17 +494,17 @@ impl ClusterAdmin {
         if is_stable {
             list_offsets_with_refresh(self.consumer.client(), times, timeout)
         } else {
-            list_offsets_with_refresh(self.admin.inner(), times, timeout)
+            list_offsets_with_refresh(self.admin.client.inner(), times, timeout)
         }
     }
 
     pub(super) fn topic_id_and_partitions(&self, name: &str) -> std::result::Result<(u64, i32), NativeError> {
-        describe_topic(self.admin.inner(), name, REQUEST_TIMEOUT)
+        self.admin.read(|attempt| describe_topic(self.admin.client.inner(), name, attempt))
     }
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
     /// that error.
-    fn describe_topic_config_once(&self, name: &str) -> Result<HashMap<String, String>> {
+    pub(super) fn describe_topic_config_once(&self, name: &str) -> Result<HashMap<String, String>> {
         Ok(self.describe_topic_configs(&[name])?.remove(name).unwrap_or_default())
     }
 
@@ -493,11 +512,11 @@ impl ClusterAdmin {
     /// are missing or empty.
     pub(super) fn describe_topic_configs(&self, names: &[&str]) -> Result<HashMap<String, HashMap<String, String>>> {
         const TOPICS_PER_REQUEST: usize = 100;
-        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
         let mut settings = HashMap::new();
         for names in names.chunks(TOPICS_PER_REQUEST) {
             let topics: Vec<_> = names.iter().map(|name| ResourceSpecifier::Topic(name)).collect();
-            let described = crate::wait::block_on(self.admin.describe_configs(&topics, &options));
+            let described =
+                self.admin.read(|attempt| block_on(self.admin.client.describe_configs(&topics, &attempt.options())));
             let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
             for resource in described.into_iter().flatten() {
                 if let OwnedResourceSpecifier::Topic(name) = resource.specifier {

@@ -7,6 +7,7 @@
 //! [`manual::cluster`](crate::manual::cluster) explains both.
 
 mod admin;
+mod admin_route;
 mod client;
 mod corruption;
 mod error_mapping;
@@ -18,6 +19,7 @@ mod headers;
 mod mirror;
 #[allow(unsafe_code, reason = "bindings that the rdkafka crate lacks, with SAFETY comments")]
 mod native;
+mod replication;
 mod threads;
 mod topic_fit;
 

@@ -13,6 +13,7 @@ use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
 
+use super::admin_route::AdminAttempt;
 use super::headers::headers_at;
 use crate::types::{ConsumedRecord, Offset, TopicPartition, int_millis};
 
@@ -148,30 +149,49 @@ impl Drop for PendingCommit {
     }
 }
 
-/// Creates a topic with the cluster's default replication factor. An error has the broker's explanation.
+/// Returns the options of an admin request. The caller must destroy them.
+fn admin_options<C: ClientContext>(client: &Client<C>, attempt: AdminAttempt) -> *mut ffi::rd_kafka_AdminOptions_t {
+    let (mut text, timeout) = ([0; 256], int_millis(attempt.timeout));
+    // SAFETY: the client is alive, the options are new, and the buffer has the given length.
+    unsafe {
+        let options =
+            ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        ffi::rd_kafka_AdminOptions_set_request_timeout(options, timeout, text.as_mut_ptr(), text.len());
+        ffi::rd_kafka_AdminOptions_set_operation_timeout(options, timeout, text.as_mut_ptr(), text.len());
+        if let Some(broker) = attempt.broker {
+            ffi::rd_kafka_AdminOptions_set_broker(options, broker, text.as_mut_ptr(), text.len());
+        }
+        options
+    }
+}
+
+/// Creates a topic. Without a count of `replicas`, it gets the cluster's default. An error has the broker's explanation.
 pub(super) fn create_topic<C: ClientContext>(
     client: &Client<C>,
     name: &str,
     partitions: i32,
+    replicas: Option<i32>,
     settings: &[(&str, &str)],
-    timeout: Duration,
+    attempt: AdminAttempt,
 ) -> Result<(), NativeError> {
     let mut text = [0; 256];
     // SAFETY: the client outlives the queue, librdkafka copies the strings, the topic and the options, and each object is destroyed
     // once. A poll without a timeout returns the request's event, which owns the results and their texts.
     unsafe {
-        let mut topic =
-            ffi::rd_kafka_NewTopic_new(c_string(name).as_ptr(), partitions, -1, text.as_mut_ptr(), text.len());
+        let mut topic = ffi::rd_kafka_NewTopic_new(
+            c_string(name).as_ptr(),
+            partitions,
+            replicas.unwrap_or(-1),
+            text.as_mut_ptr(),
+            text.len(),
+        );
         if topic.is_null() {
             return Err(NativeError { code: RDKafkaErrorCode::InvalidPartitions, text: to_string(text.as_ptr()) });
         }
         for (key, value) in settings {
             ffi::rd_kafka_NewTopic_set_config(topic, c_string(key).as_ptr(), c_string(value).as_ptr());
         }
-        let options =
-            ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
-        ffi::rd_kafka_AdminOptions_set_request_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
-        ffi::rd_kafka_AdminOptions_set_operation_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
+        let options = admin_options(client, attempt);
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
         ffi::rd_kafka_CreateTopics(client.native_ptr(), &raw mut topic, 1, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
@@ -191,16 +211,14 @@ pub(super) fn create_topic<C: ClientContext>(
 pub(super) fn describe_topic<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
-    timeout: Duration,
+    attempt: AdminAttempt,
 ) -> Result<(u64, i32), NativeError> {
-    let (name, mut text) = (c_string(topic), [0; 256]);
+    let name = c_string(topic);
     // SAFETY: the client outlives the queue, librdkafka copies the name, the collection and the options, and each object is destroyed
     // once. A poll without a timeout returns the request's event, which owns the descriptions.
     unsafe {
         let topics = ffi::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1);
-        let options =
-            ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
-        ffi::rd_kafka_AdminOptions_set_request_timeout(options, int_millis(timeout), text.as_mut_ptr(), text.len());
+        let options = admin_options(client, attempt);
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
         ffi::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
         ffi::rd_kafka_AdminOptions_destroy(options);
@@ -230,10 +248,11 @@ pub(super) fn list_offsets<C: ClientContext>(
     check_code(code).map(|()| times).map_err(|error| KafkaError::MetadataFetch(error.code))
 }
 
-/// Reads the settings of a group. The client's `socket.timeout.ms` bounds the wait.
+/// Reads the settings of a group.
 pub(super) fn describe_group_settings<C: ClientContext>(
     client: &Client<C>,
     group: &str,
+    attempt: AdminAttempt,
 ) -> Result<HashMap<String, String>, NativeError> {
     // SAFETY: the client outlives the queue, librdkafka copies the strings and the resource, and each object is destroyed once.
     // A poll without a timeout returns the request's event, which owns the results and their texts.
@@ -244,7 +263,9 @@ pub(super) fn describe_group_settings<C: ClientContext>(
             return Err(NativeError::from(RDKafkaErrorCode::InvalidGroupId));
         }
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
-        ffi::rd_kafka_DescribeConfigs(client.native_ptr(), &raw mut resource, 1, ptr::null(), queue);
+        let options = admin_options(client, attempt);
+        ffi::rd_kafka_DescribeConfigs(client.native_ptr(), &raw mut resource, 1, options, queue);
+        ffi::rd_kafka_AdminOptions_destroy(options);
         ffi::rd_kafka_ConfigResource_destroy(resource);
         take_response(queue, |event| {
             let mut count = 0;

@@ -1,7 +1,7 @@
 //! The comparison of an existing topic's settings with what its data needs.
 //!
-//! An administrator often creates a topic in advance, with the cluster's default retention. [`TopicLimits::conflicts_with`] decides for
-//! queues, the mirror, migrations and their preview whether such a topic keeps what is written to it.
+//! An administrator often creates a topic in advance, with the cluster's default retention. [`TopicLimits::conflicts_with`] decides
+//! whether such a topic keeps what a queue or a mirror stores in it, and [`TopicLimits::shortfalls`] compares a copy with its source.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,15 +9,10 @@ use std::time::Duration;
 
 use crate::config::{TimestampType, TopicConfig};
 use crate::queue::ClusterQueueSettings;
-use crate::record::Record;
 use crate::types::{Timestamp, duration_from_millis};
 
-/// The range of the time that a record must have left when it arrives. See [`TopicLimits::required_lifetime`].
-const REQUIRED_LIFETIME_MIN: Duration = Duration::from_secs(60);
-const REQUIRED_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// An estimate of what the record format adds to the key, the value and the headers of a record, in bytes.
-const RECORD_OVERHEAD_BYTES: usize = 12;
+/// A record is at risk if it arrives with less than a tenth of the retention left, and less than this time.
+const TIME_TO_READ_MAX: Duration = Duration::from_secs(3600);
 
 /// The settings of a topic that decide which records it keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,27 +28,17 @@ pub(super) struct TopicLimits {
     pub(super) max_message_bytes: Option<usize>,
 }
 
-/// What data needs from the topic that stores it.
+/// What data needs from the topic that stores it, besides that no retention deletes it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TopicNeeds {
-    lifetime: Lifetime,
     compaction: Compaction,
     /// The size of the largest record in bytes, or 0 if a rejected record is handled elsewhere.
     record_bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Lifetime {
-    /// No retention may delete the data.
-    Unlimited,
-    /// A retention may delete the record, but not before a consumer has had time to read it.
-    BeyondArrival { age: Duration, bytes_to_end: u64 },
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Compaction {
     Forbidden,
-    Allowed,
     /// The topic must be compacted, and must have no retention.
     Required,
 }
@@ -78,6 +63,12 @@ impl TopicLimits {
             uses_append_time: config.get_message_timestamp_type() == TimestampType::LogAppendTime,
             max_message_bytes: Some(config.get_max_message_bytes()),
         }
+    }
+
+    /// Like [`of`](Self::of), but without a retention that waits for the topic's groups.
+    pub(super) fn in_effect(config: &TopicConfig) -> Self {
+        let waits = config.get_retention_share_hold() || !config.get_retention_groups().is_empty();
+        TopicLimits { deletes: config.get_cleanup_policy().deletes() && !waits, ..TopicLimits::of(config) }
     }
 
     /// Parses a cluster's description of a topic. Returns `None` unless it shows whether and when records are deleted.
@@ -108,17 +99,7 @@ impl TopicLimits {
             Compaction::Required if !self.compacts || self.deletes => Some(Conflict::NotOnlyCompacted),
             _ => None,
         };
-        let mut time = None;
-        let mut size = None;
-        if self.deletes {
-            time = self.retention;
-            size = self.retention_bytes;
-        }
-        if let Lifetime::BeyondArrival { age, bytes_to_end } = needs.lifetime {
-            let age = if self.uses_append_time { Duration::ZERO } else { age };
-            time = time.filter(|retention| retention.saturating_sub(age) <= self.required_lifetime());
-            size = size.filter(|limit| *limit < bytes_to_end);
-        }
+        let (time, size) = (self.time_limit(), self.size_limit());
         let too_small = self.max_message_bytes.filter(|limit| *limit < needs.record_bytes);
         [
             policy,
@@ -130,51 +111,35 @@ impl TopicLimits {
         .flatten()
     }
 
-    /// Returns the time that a record must have left when it arrives: a day, or half of a retention below two days, but at least a minute.
-    pub(super) fn required_lifetime(&self) -> Duration {
-        let half = self.retention.map_or(Duration::MAX, |retention| retention / 2);
-        half.clamp(REQUIRED_LIFETIME_MIN, REQUIRED_LIFETIME_MAX)
+    /// Returns the settings with which this topic can delete a record that its `source` keeps.
+    pub(super) fn shortfalls(&self, source: &TopicLimits) -> impl Iterator<Item = Conflict> + use<> {
+        let time = self.time_limit().filter(|time| source.time_limit().is_none_or(|of_source| *time < of_source));
+        let size = self.size_limit().filter(|size| source.size_limit().is_none_or(|of_source| *size < of_source));
+        let policy = (self.compacts && !source.compacts).then_some(Conflict::Compacted);
+        [policy, time.map(Conflict::Retention), size.map(Conflict::RetentionBytes)].into_iter().flatten()
     }
 
-    /// Returns whether this topic can delete a record that a topic with the `other` limits keeps.
-    pub(super) fn keeps_less_than(&self, other: &TopicLimits) -> bool {
-        let time = |limits: &TopicLimits| limits.retention.unwrap_or(Duration::MAX);
-        let size = |limits: &TopicLimits| limits.retention_bytes.unwrap_or(u64::MAX);
-        let has_stricter_retention = !other.deletes
-            || time(self) < time(other)
-            || size(self) < size(other)
-            || (other.uses_append_time && !self.uses_append_time);
-        (self.compacts && !other.compacts) || (self.deletes && has_stricter_retention)
+    /// Returns the retention if it can delete a record that arrives at `now` before a consumer has had time to read it.
+    ///
+    /// A record without a timestamp gets the time of its arrival.
+    pub(super) fn retention_that_endangers(&self, timestamp: Timestamp, now: Timestamp) -> Option<Duration> {
+        let retention = self.time_limit().filter(|_| 0 < timestamp && !self.uses_append_time)?;
+        let age = duration_from_millis(now.saturating_sub(timestamp).max(0));
+        (retention.saturating_sub(age) <= TIME_TO_READ_MAX.min(retention / 10)).then_some(retention)
+    }
+
+    fn time_limit(&self) -> Option<Duration> {
+        self.retention.filter(|_| self.deletes)
+    }
+
+    fn size_limit(&self) -> Option<u64> {
+        self.retention_bytes.filter(|_| self.deletes)
     }
 }
 
 impl TopicNeeds {
     /// The needs of a topic that stores the latest value of each key for ever.
-    pub(super) const STATE: Self =
-        TopicNeeds { lifetime: Lifetime::Unlimited, compaction: Compaction::Required, record_bytes: 0 };
-
-    /// Returns the needs of a record that is copied from another topic.
-    ///
-    /// `bytes_to_end` is the size of this record and of those that are copied right after it, because they displace it.
-    pub(super) fn of_copied_record(age: Duration, bytes_to_end: u64, is_source_compacted: bool) -> Self {
-        TopicNeeds {
-            lifetime: Lifetime::BeyondArrival { age, bytes_to_end },
-            compaction: if is_source_compacted { Compaction::Allowed } else { Compaction::Forbidden },
-            record_bytes: 0,
-        }
-    }
-}
-
-/// Returns the age of a record at `now`. A record without a timestamp has none, because it gets the time of its arrival.
-pub(super) fn age_at(timestamp: Timestamp, now: Timestamp) -> Duration {
-    if timestamp <= 0 { Duration::ZERO } else { duration_from_millis(now.saturating_sub(timestamp).max(0)) }
-}
-
-/// Estimates the size of a record in a topic, without compression.
-pub(super) fn stored_bytes(record: &Record<'_>) -> u64 {
-    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers: usize = record.headers().map(|header| header.key().len() + len(header.value())).sum();
-    (RECORD_OVERHEAD_BYTES + len(record.key()) + len(record.value()) + headers) as u64
+    pub(super) const STATE: Self = TopicNeeds { compaction: Compaction::Required, record_bytes: 0 };
 }
 
 impl Conflict {
@@ -189,6 +154,14 @@ impl Conflict {
         }
     }
 }
+
+/// Says that `target` keeps less than `source`. Both are descriptions, such as "the local topic t".
+pub(super) fn describe_shortfall(target: &str, source: &str, conflict: Conflict) -> String {
+    format!("{target} has {conflict}, so it can delete records that {source} keeps")
+}
+
+/// The remedy of a [shortfall](TopicLimits::shortfalls).
+pub(super) const SHORTFALL_REMEDY: &str = "unless you want that, give both topics the same value";
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -217,7 +190,7 @@ impl QueueTopicRole {
         if self == QueueTopicRole::State {
             return TopicNeeds::STATE;
         }
-        TopicNeeds { lifetime: Lifetime::Unlimited, compaction: Compaction::Forbidden, record_bytes: max_job_bytes }
+        TopicNeeds { compaction: Compaction::Forbidden, record_bytes: max_job_bytes }
     }
 
     /// Describes the consequence of a conflict, without the remedy.
@@ -252,20 +225,36 @@ mod tests {
         TopicLimits::parse(&settings.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
     }
 
-    fn expires(retention_hours: u32, age_hours: u32) -> bool {
-        let limits = TopicLimits::of(&TopicConfig::new().retention(Some(retention_hours * HOUR)));
-        limits.conflicts_with(TopicNeeds::of_copied_record(age_hours * HOUR, 0, false)).next().is_some()
+    fn is_at_risk(retention: Duration, age: Duration) -> bool {
+        let (limits, now) = (TopicLimits::of(&TopicConfig::new().retention(Some(retention))), 1 << 40);
+        limits.retention_that_endangers(now - age.as_millis() as Timestamp, now).is_some()
     }
 
     #[test]
-    fn copied_record_needs_a_day_or_half_of_a_short_retention() {
-        assert!(!expires(168, 143));
-        assert!(expires(168, 144));
-        assert!(!expires(10, 4));
-        assert!(expires(10, 5));
-        assert!(expires(0, 0));
-        let brief = TopicLimits { retention: Some(Duration::from_secs(10)), deletes: true, ..TopicLimits::default() };
-        assert!(brief.conflicts_with(TopicNeeds::of_copied_record(Duration::ZERO, 0, false)).next().is_some());
+    fn record_is_at_risk_only_in_the_last_hour_or_tenth_of_its_retention() {
+        let second = Duration::from_secs(1);
+        assert!(!is_at_risk(24 * HOUR, 23 * HOUR - second));
+        assert!(is_at_risk(24 * HOUR, 23 * HOUR));
+        assert!(!is_at_risk(10 * second, 8 * second));
+        assert!(is_at_risk(10 * second, 9 * second));
+        assert!(is_at_risk(Duration::ZERO, Duration::ZERO));
+    }
+
+    #[test]
+    fn target_falls_short_only_if_one_of_its_settings_keeps_less() {
+        let limits = |policy, time, size| {
+            parse(&[("cleanup.policy", policy), ("retention.ms", time), ("retention.bytes", size)]).unwrap()
+        };
+        let (week, unlimited, table) =
+            (limits("delete", "7", "-1"), limits("delete", "-1", "-1"), limits("compact", "7", "9"));
+        let shortfalls =
+            |target: TopicLimits, source| Vec::from_iter(target.shortfalls(&source).map(|it| it.to_string()));
+        for (target, source) in [(week, week), (table, table), (unlimited, week), (unlimited, table)] {
+            assert_eq!(shortfalls(target, source), [""; 0], "{target:?} {source:?}");
+        }
+        assert_eq!([shortfalls(week, unlimited), shortfalls(week, table)], [["retention.ms=7"]; 2]);
+        assert_eq!(shortfalls(table, unlimited), ["cleanup.policy=compact"]);
+        assert_eq!(shortfalls(limits("delete", "7", "9"), week), ["retention.bytes=9"]);
     }
 
     #[test]

@@ -252,9 +252,9 @@ pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
 pub(crate) use cluster::{
     Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember,
-    Import, PartitionId, PortableJob, QueueTopics, QueueTransport, RetryTopic, ShareClient, SharedRecord, TopicInfo,
-    cluster_error, delayed_record, is_retry_header, job_id_of, origin_headers, record_of_new_retry_topic,
-    retry_partitions_for, start_record_of_empty_queue,
+    Import, PERMISSION_ADVICE, PartitionId, PortableJob, QueueTopics, QueueTransport, RetryTopic, ShareClient,
+    SharedRecord, TopicInfo, cluster_error, delayed_record, is_retry_header, job_id_of, origin_headers,
+    record_of_new_retry_topic, retry_partitions_for, start_record_of_new_queue,
 };
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};

@@ -29,6 +29,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("kafka/mirror/groups.rs", 1, "mirrored topics are readable"),
     ("kafka/mirror/preview.rs", 1, "an unreadable topic that would be migrated is an error before"),
     ("kafka/mirror/retention.rs", 1, "mirrored topics are readable"),
+    ("kafka/mirror/runner.rs", 3, "mirrored topics are readable, and the source reports the others"),
     ("queue/browser/calls.rs", 1, "it only adds queues to those of the listed groups"),
     ("queue/redrive.rs", 1, "the job goes to the topic that the caller has named"),
     ("schedule/schedule.rs", 1, "calls that need the schedule return the error"),

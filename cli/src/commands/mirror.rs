@@ -199,7 +199,7 @@ impl Mirror {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
             notice(format_args!("{done} {}", pluralize(stats.records_mirrored(), "record")));
-            let deletes_records = self.from.is_none() && !self.keep && !self.groups && stats.expiring_on_target == 0;
+            let deletes_records = self.from.is_none() && !self.keep && !self.groups;
             if deletes_records && 0 < stats.records_mirrored() {
                 notice(format_args!(
                     "replicated records are deleted locally once all consumer groups have read them; use --keep to \

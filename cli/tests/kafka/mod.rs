@@ -15,6 +15,7 @@ use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{Headers, Message};
+use rdkafka::metadata::MetadataTopic;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use relay::Relay;
 
@@ -48,6 +49,12 @@ impl Kafka {
 
     /// Starts `count` brokers, each of which is also a controller and has a replica of every partition.
     pub(crate) fn start_cluster(count: usize) -> Option<Vec<Self>> {
+        let quorum = format!("min.insync.replicas={}", count / 2 + 1);
+        Self::start_cluster_with(count, &[format!("default.replication.factor={count}"), quorum])
+    }
+
+    /// Starts `count` brokers with further `settings`. Without those, only Kafka's internal topics are replicated.
+    pub(crate) fn start_cluster_with(count: usize, settings: &[String]) -> Option<Vec<Self>> {
         let mut brokers = Vec::from_iter((0..count).map(|_| Self::prepare(|_| None)));
         let voters = Vec::from_iter(
             brokers.iter().enumerate().map(|(id, broker)| format!("{id}@127.0.0.1:{}", broker.port + 1)),
@@ -57,10 +64,11 @@ impl Kafka {
             broker.cluster_settings = vec![
                 format!("node.id={id}"),
                 format!("controller.quorum.voters={voters}"),
-                format!("default.replication.factor={count}"),
                 format!("offsets.topic.replication.factor={count}"),
-                format!("min.insync.replicas={}", count / 2 + 1),
+                format!("transaction.state.log.replication.factor={count}"),
+                format!("transaction.state.log.min.isr={}", count / 2 + 1),
             ];
+            broker.cluster_settings.extend_from_slice(settings);
         }
         let have_started = std::thread::scope(|scope| {
             let starts = Vec::from_iter(brokers.iter().map(|broker| scope.spawn(|| broker.start_process())));
@@ -190,13 +198,25 @@ impl Kafka {
         }
     }
 
+    /// Returns the name of each topic, with the fewest in-sync replicas of its partitions.
+    pub(crate) fn in_sync_replicas(&self) -> Vec<(String, usize)> {
+        let consumer: BaseConsumer = self.client().create().unwrap();
+        let metadata = consumer.fetch_metadata(None, Duration::from_secs(60)).unwrap();
+        let fewest = |topic: &MetadataTopic| topic.partitions().iter().map(|partition| partition.isr().len()).min();
+        metadata.topics().iter().map(|topic| (topic.name().to_owned(), fewest(topic).unwrap_or(0))).collect()
+    }
+
     pub(crate) fn create(&self, topic: &str, partitions: i32, settings: &[(&str, &str)]) {
+        self.create_replicated(topic, partitions, 1, settings);
+    }
+
+    pub(crate) fn create_replicated(&self, topic: &str, partitions: i32, replicas: i32, settings: &[(&str, &str)]) {
         use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 
         let mut client = ClientConfig::new();
         let admin: AdminClient<DefaultClientContext> =
             client.set("bootstrap.servers", self.address()).create().unwrap();
-        let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
+        let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
         let new = settings.iter().fold(new, |new, (key, value)| new.set(key, value));
         let created = pollster::block_on(admin.create_topics([&new], &AdminOptions::new())).unwrap();
         assert!(created.iter().all(Result::is_ok), "{created:?}");

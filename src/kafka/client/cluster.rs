@@ -291,7 +291,7 @@ impl Cluster {
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.0.check_open()?;
         check_topic_name(name)?;
-        if self.0.admin.create_topic(name, partitions, &config)? {
+        if self.0.admin.create_topic(name, partitions, &config, None)? {
             return Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config));
         }
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))

@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::config::MirrorConfig;
-use super::expiry::ExpiryCheck;
 use super::source::MirrorSource;
+use super::withheld::WithheldRecords;
 use crate::broker::Engine;
 use crate::client_types::TopicPattern;
 use crate::error::Result;
@@ -39,15 +39,16 @@ struct MirrorPosition {
     /// Whether `offset` is only an assumption: the mirror found no committed offset and used the log start. The
     /// checkpoint stored on the cluster may be lower.
     is_offset_guessed: bool,
-    /// Which records the target does not keep. It is committed as the metadata of `offset`.
-    expiry: ExpiryCheck,
+    /// They are committed as the metadata of `offset`.
+    withheld: Option<WithheldRecords>,
     /// Shows `offset` to the partition before it is committed, so that the deletion of replicated records is not reported.
     read_position: Arc<ConsumerReadPosition>,
 }
 
 impl MirrorPosition {
-    fn commit_metadata(&self) -> String {
-        if self.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA.to_owned() } else { self.expiry.encode() }
+    fn commit_metadata(&self) -> &str {
+        let of_withheld = self.withheld.as_ref().map_or("", |withheld| &withheld.metadata);
+        if self.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA } else { of_withheld }
     }
 }
 
@@ -98,10 +99,10 @@ impl ReplicationBacklog {
                     None if *has_pattern => (0, false), // created after the mirror, so all of it is needed
                     None => (partition.log_start().unwrap_or(0), true),
                 };
-                let expiry = committed.get(partition.name()).and_then(|entry| ExpiryCheck::decode(entry.metadata()));
-                let expiry = expiry.unwrap_or_default();
+                let withheld =
+                    committed.get(partition.name()).and_then(|entry| WithheldRecords::from_metadata(entry.metadata()));
                 let read_position = partition.register_consumer_position(&self.group);
-                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed, expiry, read_position }
+                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed, withheld, read_position }
             });
             self.positions.insert(partition.name().clone(), position);
         }
@@ -122,13 +123,13 @@ impl ReplicationBacklog {
                 partition: Arc::clone(&part.partition),
                 offset: part.replicated_end_offset,
                 is_offset_guessed: false,
-                expiry: part.expiry.clone(),
+                withheld: part.withheld.clone(),
             };
             let former = self.positions.insert(name.clone(), position);
             let is_unchanged = former.is_some_and(|former| {
                 !former.is_offset_guessed
                     && former.offset == part.replicated_end_offset
-                    && former.expiry.has_same_result_as(&part.expiry)
+                    && former.withheld.is_some() == part.withheld.is_some()
             });
             if !is_unchanged {
                 self.last_committed_at = None;
@@ -136,12 +137,12 @@ impl ReplicationBacklog {
         }
     }
 
-    /// Returns what earlier sessions have found out about the records of `partition`.
-    pub(super) fn expiry_check_of(&self, partition: &Arc<Partition>) -> ExpiryCheck {
-        match self.positions.get(partition.name()) {
-            Some(position) if Arc::ptr_eq(&position.partition, partition) => position.expiry.clone(),
-            _ => ExpiryCheck::default(),
-        }
+    pub(super) fn withheld_records_of(&self, partition: &Arc<Partition>) -> Option<WithheldRecords> {
+        self.positions
+            .get(partition.name())
+            .filter(|position| Arc::ptr_eq(&position.partition, partition))?
+            .withheld
+            .clone()
     }
 
     /// Returns the offset below which every record has been replicated, has been counted as lost, or predates the
@@ -168,9 +169,8 @@ impl ReplicationBacklog {
         }
         let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
         let pattern_key = TopicPartition::new(PSEUDO_TOPIC_FOR_STORED_PATTERN, 0);
-        let metadata: Vec<_> = self.positions.values().map(MirrorPosition::commit_metadata).collect();
-        let positions = self.positions.iter().zip(&metadata).map(|((name, position), metadata)| {
-            (name, Some(position.partition.topic_id()), position.offset, metadata.as_str())
+        let positions = self.positions.iter().map(|(name, position)| {
+            (name, Some(position.partition.topic_id()), position.offset, position.commit_metadata())
         });
         let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
         match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {

@@ -15,7 +15,6 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
-use super::expiry::CopyExpiryCheck;
 use super::letters_from_cluster::LetterSource;
 use crate::broker::Engine;
 use crate::client_types::OffsetAndMetadata;
@@ -28,7 +27,7 @@ use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::failure::{ClusterFailure, ClusterResult};
 use crate::kafka::headers::copy_record;
 use crate::kafka::threads::retry_until;
-use crate::kafka::topic_fit::{TopicLimits, age_at};
+use crate::kafka::topic_fit::{SHORTFALL_REMEDY, TopicLimits, describe_shortfall};
 use crate::kafka::{Cluster, ClusterConfig};
 use crate::log::Records;
 use crate::queue::QueueTopics;
@@ -60,6 +59,8 @@ pub(super) struct InboundSession<'a> {
     copies: HashMap<TopicPartition, PartitionCopy>,
     /// Offsets that were deleted on the cluster before they were copied.
     pub(super) offsets_deleted_before_copy: u64,
+    /// The warnings about settings that the mirror has yet to log.
+    pub(super) warnings: Vec<String>,
 }
 
 /// The local copy of one cluster partition.
@@ -79,8 +80,6 @@ struct PartitionCopy {
     /// The error for an unreadable batch at `next_cluster_offset`, or for a record there that the local topic rejects.
     /// The partition is not read while this is set.
     blocking_error: Option<Error>,
-    expiry: CopyExpiryCheck,
-    clock: Arc<dyn Clock>,
 }
 
 impl<'a> InboundSession<'a> {
@@ -95,6 +94,7 @@ impl<'a> InboundSession<'a> {
             queues: Vec::new(),
             letter_sources: Vec::new(),
             offsets_deleted_before_copy: 0,
+            warnings: Vec::new(),
         })
     }
 
@@ -125,6 +125,10 @@ impl<'a> InboundSession<'a> {
             // A source whose settings are unknown is taken to keep everything, which can only add warnings.
             let settings = self.cluster.describe_topic_configs(&[name])?;
             let source_limits = settings.get(name).and_then(TopicLimits::parse).unwrap_or_default();
+            let (target, source) =
+                (format!("the local topic {}", local.name()), format!("topic {name} on the cluster"));
+            let warning = |conflict| format!("{}; {SHORTFALL_REMEDY}", describe_shortfall(&target, &source, conflict));
+            self.warnings.extend(TopicLimits::in_effect(local.config()).shortfalls(&source_limits).map(warning));
             for partition in local.partitions().iter().take(count as usize) {
                 let remote = TopicPartition::new(name, partition.name().partition());
                 if !self.copies.contains_key(&remote) {
@@ -139,8 +143,6 @@ impl<'a> InboundSession<'a> {
                         last_received_timestamp: None,
                         needs_checkpoint: true,
                         blocking_error: None,
-                        expiry: CopyExpiryCheck::new(source_limits),
-                        clock: Arc::clone(&self.engine.clock),
                     };
                     self.copies.insert(remote, copy);
                     has_new = true;
@@ -473,34 +475,9 @@ impl<'a> InboundSession<'a> {
         if checkpoints.is_empty() { Ok(()) } else { self.engine.coordinator.alter_offsets(&self.group, &checkpoints) }
     }
 
-    /// Warns of the copied records that their local topics do not keep.
-    pub(super) fn warn_of_expiring_records(&mut self) {
-        let now = self.engine.clock.instant();
-        for (remote, copy) in &mut self.copies {
-            if let Some(records) = copy.expiry.take_warning(now) {
-                let problem = records.describe(remote, &format!("the local topic {}", copy.partition.name().topic()));
-                tracing::warn!(
-                    "{problem}. The mirror deletes nothing on the cluster. To keep such records, {}; to copy these again, \
-                     mirror into a new local topic",
-                    records.remedy()
-                );
-            }
-        }
-    }
-
     /// Returns each cluster partition with its local copy and its resume offset.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (&TopicPartition, &Arc<Partition>, Offset)> {
         self.copies.iter().map(|(remote, copy)| (remote, &copy.partition, copy.next_cluster_offset))
-    }
-}
-
-impl Drop for InboundSession<'_> {
-    /// The next session resumes after the copied records, so it could not report them.
-    fn drop(&mut self) {
-        for copy in self.copies.values_mut() {
-            copy.expiry.allow_warning();
-        }
-        self.warn_of_expiring_records();
     }
 }
 
@@ -576,7 +553,6 @@ impl PartitionCopy {
         match self.append_as_batch(messages, next) {
             Ok(()) => {
                 (self.next_cluster_offset, self.needs_checkpoint) = (next, true);
-                self.assess_expiry(messages)?;
                 Ok(messages.len() as u64)
             }
             Err(error) if error.is_retriable() || !is_caused_by_record(&error) => Err(error.into()),
@@ -589,24 +565,6 @@ impl PartitionCopy {
                 Ok(self.append_or_split(first)? + self.append_or_split(second)?)
             }
         }
-    }
-
-    /// Compares records that were just appended with the settings of the local topic.
-    fn assess_expiry(&mut self, messages: &[ConsumedRecord]) -> Result<()> {
-        let config = self.partition.log()?.config();
-        if config.get_retention_share_hold() || !config.get_retention_groups().is_empty() {
-            return Ok(()); // the retention waits for the topic's groups
-        }
-        let limits = TopicLimits::of(&config);
-        let now = self.clock.now();
-        for message in messages {
-            if self.cluster_end_offset <= message.offset {
-                self.expiry.end_backlog();
-            }
-            let bytes = message.key.as_ref().map_or(0, Vec::len) + message.value.as_ref().map_or(0, Vec::len);
-            self.expiry.assess(&limits, message.offset, age_at(message.timestamp, now), bytes as u64);
-        }
-        Ok(())
     }
 
     /// Appends `messages` as one batch, whose last record names `next` as the offset to resume from.

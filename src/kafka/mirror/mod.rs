@@ -22,6 +22,7 @@ mod retention;
 mod runner;
 mod session;
 mod source;
+mod withheld;
 
 pub use config::MirrorConfig;
 pub use preview::MigrationNotice;

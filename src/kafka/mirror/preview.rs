@@ -4,17 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::config::MirrorConfig;
-use super::expiry::ExpiryCheck;
 use crate::broker::{Broker, Engine, ReadOnlyBroker};
-use crate::clock::{Clock, SystemClock};
 use crate::collections::SharedSort;
 use crate::error::{Error, Result};
 use crate::jobs::{JobOptions, JobStatus, QueueView, count_job_options, read_stored_queues, scan_records};
 use crate::kafka::admin::{ClusterAdmin, check_addresses};
-use crate::kafka::topic_fit::{QueueTopicRole, TopicLimits};
+use crate::kafka::topic_fit::{QueueTopicRole, SHORTFALL_REMEDY, TopicLimits, describe_shortfall};
 use crate::queue::{ClusterQueueSettings, DeadLetter, QueueTopics, to_consumed_record};
 use crate::topic::is_internal;
-use crate::types::TopicPartition;
 
 /// Something of a queue that a cluster will not honour, from [`ReadOnlyBroker::preview_migration`]. It prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,8 +71,8 @@ impl ReadOnlyBroker {
     /// [migration](crate::manual::mirror#migrating). The notices have the kind `target-topic`, and are sorted by their local names.
     ///
     /// Only topics that exist can have a notice, because a migration creates the others with suitable settings. A topic whose
-    /// settings cannot be read has one too. The call changes nothing on either side, and works while the application runs. It reads
-    /// the records of each local topic whose target has a retention.
+    /// settings cannot be read has one too. The call changes nothing on either side, and works while the application runs.
+    /// The target of an ordinary topic has a notice for each setting with which it keeps less than its source.
     ///
     /// ```no_run
     /// use thalweg::ReadOnlyBroker;
@@ -118,12 +115,9 @@ impl ReadOnlyBroker {
         for name in topics {
             let target = config.target_topic(&name);
             let Some(limits) = targets.limits_of(&name, &target)? else { continue };
-            for number in 0..self.topic(&name)?.partitions() {
-                let partition = self.partition(&TopicPartition::new(name.as_str(), number))?;
-                if let Some(records) = ExpiryCheck::preview(&partition, limits, SystemClock.now())? {
-                    let problem = records.describe(partition.name(), &format!("topic {target} on the cluster"));
-                    targets.add(&name, problem, records.remedy());
-                }
+            let (target, source) = (format!("topic {target} on the cluster"), format!("the local topic {name}"));
+            for conflict in limits.shortfalls(&TopicLimits::in_effect(self.topic(&name)?.config())) {
+                targets.add(&name, describe_shortfall(&target, &source, conflict), SHORTFALL_REMEDY);
             }
         }
         targets.notices.shared_sort_by(|a, b| a.queue.cmp(&b.queue));

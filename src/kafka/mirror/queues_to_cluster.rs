@@ -95,7 +95,8 @@ pub(super) fn move_queues_to_cluster(
         queues.iter().map(|queue| Target::create(engine, config, &cluster, queue)).collect::<Result<_>>()?;
     let batch_bytes = ClusterQueueSettings::producer_config(usize::MAX).get_batch_size() as i64;
     let (mut session, mut stored) =
-        OutboundSession::open(config, id, batch_bytes, |_| on_moved(0, 0)).map_err(to_error)?;
+        OutboundSession::open(config, id, &std::collections::HashSet::new(), batch_bytes, |_| on_moved(0, 0))
+            .map_err(to_error)?;
     let inbound = read_checkpoints(engine, id)?;
     for (queue, target) in queues.iter().zip(&targets) {
         // A queue whose dead letters are turned off can have some from before.

@@ -8,7 +8,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::{origin_headers, to_consumed_record};
 use crate::record::{BatchBuilder, Compression, Record};
-use crate::topic::{SpaceRequest, WriteKind};
+use crate::topic::{Patience, PendingWrite, Refusal, SpaceRequest, WriteKind};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The group name under which the mirror's dead letters are listed.
@@ -107,21 +107,22 @@ impl RejectionTracker {
     }
 }
 
-/// Durably appends a record to the dead-letter topic, in the format of share groups, so that `dead_letters` and
-/// `redrive` work on it. After a crash, the same record may be dead-lettered twice.
-///
-/// The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
-pub(super) fn write_dead_letter(
+/// Appends a record to the dead-letter topic, in the format of share groups, so that `dead_letters` and `redrive` work on it. The
+/// caller must wait for the result before the mirror passes the record. After a crash, the same record may be dead-lettered twice.
+pub(super) fn append_dead_letter(
     engine: &Engine,
+    kind: WriteKind,
     partition: &TopicPartition,
     record: &Record<'_>,
     attempts: u32,
     reason: &str,
-) -> Result<()> {
+) -> Result<PendingWrite> {
     let topic = format!("dlq.{DEAD_LETTER_GROUP}");
-    match engine.topics.create(&topic, 1, TopicConfig::new().retention(None).max_message_bytes(i32::MAX as usize)) {
-        Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-        created => drop(created?),
+    if engine.topics.find(&topic)?.is_none() {
+        match engine.topics.create(&topic, 1, TopicConfig::new().retention(None).max_message_bytes(i32::MAX as usize)) {
+            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
+            created => drop(created?),
+        }
     }
     let copy = to_consumed_record(partition, record);
     let origin = origin_headers(&copy, DEAD_LETTER_GROUP, attempts.into(), reason);
@@ -137,10 +138,10 @@ pub(super) fn write_dead_letter(
     if limit < size {
         return Err(Error::record_too_large(size, limit).in_partition(letters.name()));
     }
-    engine.topics.admit_accepted_work(SpaceRequest::new(WriteKind::Move, size as u64));
+    engine.topics.admit(SpaceRequest::new(kind, size as u64), Patience::Free).map_err(Refusal::report)?;
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();
-    letters.sync_to(appended?.end_offset)
+    Ok(PendingWrite::with_durability(letters, appended?.end_offset, Durability::Fsync))
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::backlog::pattern_of;
 use super::config::MirrorConfig;
-use super::expiry::ExpiryCheck;
 use super::source::MirrorSource;
+use super::withheld::WithheldRecords;
 use crate::broker::Engine;
 use crate::error::Result;
 use crate::group::SHARE_PROTOCOL_TYPE;
@@ -22,7 +22,7 @@ pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Resul
     Ok(())
 }
 
-/// Deletes the replicated records that the target keeps, and that every local group reading the topic has consumed. Other
+/// Deletes the replicated records that every local group reading the topic has consumed. Other
 /// mirrors count as such groups; `mirror_group` is this mirror's group. Returns the groups that keep replicated records from
 /// being deleted.
 pub(super) fn delete_replicated_records(
@@ -35,7 +35,8 @@ pub(super) fn delete_replicated_records(
         let topic = engine.topics.get(name.topic())?;
         let policy = topic.config().get_cleanup_policy();
         let start = part.partition.log_start()?;
-        let deletable_end = part.replicated_end_offset.min(part.expiry.safe_end());
+        let deletable_end =
+            part.withheld.as_ref().map_or(part.replicated_end_offset, |withheld| withheld.offsets.start);
         let mut before = deletable_end;
         if !policy.deletes() || !part.are_limits_current || before <= start {
             continue;
@@ -80,13 +81,10 @@ fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashM
             subscribed.extend(topics.map(|topic| (TopicPartition::new(&**topic.name(), 0), 0)));
         }
         let committed = |offset: crate::group::GroupOffset| {
-            let mut position = offset.committed.as_ref().map_or(0, |position| position.offset());
-            // Another mirror also needs the records that its own target does not keep.
-            if let Some(check) = offset.committed.as_ref().and_then(|position| ExpiryCheck::decode(position.metadata()))
-            {
-                position = position.min(check.safe_end());
-            }
-            (offset.partition, position)
+            let position = offset.committed.as_ref().map_or(0, |position| position.offset());
+            let withheld =
+                offset.committed.as_ref().and_then(|position| WithheldRecords::from_metadata(position.metadata()));
+            (offset.partition, withheld.map_or(position, |withheld| withheld.offsets.start.min(position)))
         };
         groups.push((
             group.listing.group,

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
-use super::expiry::WARNING_INTERVAL;
+use super::expiry::{ExpiringRecords, WARNING_INTERVAL};
 use super::groups;
 use super::inbound::InboundSession;
 use super::preview::preview;
 use super::queues_from_cluster::move_queues_from_cluster;
 use super::queues_to_cluster::move_queues_to_cluster;
-use super::rejected::{RejectionTracker, write_dead_letter};
+use super::rejected::{RejectionTracker, append_dead_letter};
 use super::retention;
 use super::session::OutboundSession;
 use super::source::{MAX_FETCH_WAIT, MirrorSource, SourcePartition};
@@ -20,9 +20,11 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::{
     ClusterFailure, ClusterResult, RejectedRecord, RejectionCause, cluster_error, is_no_response,
 };
+use crate::kafka::topic_fit::{Conflict, SHORTFALL_REMEDY, TopicLimits, describe_shortfall};
 use crate::log::Fetched;
 use crate::record::{Record, RecordFingerprint};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
+use crate::topic::WriteKind;
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
 
@@ -94,24 +96,15 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// names the groups that keep it from deleting records (`MirrorStats::blocking_groups`). If `thalweg mirror --once` fails before it can
 /// replicate anything, for example because of a wrong address, it restores the settings and deletes the group that it created.
 ///
-/// Records keep their timestamps, so an existing target topic can delete them before any consumer has read them. The mirror compares each
-/// record with the target's settings, which it reads every 5 seconds while it has work. A record is *expiring* if:
+/// Records keep their timestamps, so the `retention.ms` of a target can delete an old record before any consumer has read it. A record is
+/// *expiring* if it arrives with at most an hour left, and at most a tenth of that retention. The mirror still replicates it, counts it in
+/// [`MirrorStats::expiring_on_target`], and logs a warning, at most every 10 minutes. Before it deletes the original, it copies that to the
+/// local topic `dlq.mirror`. A redrive sends the copy again with a new timestamp, and a discard frees its space. If such copies fill the store,
+/// the partition is blocked until you do either, and `Mirror::stats` reports `StoreFull`.
 ///
-/// | setting of the target | condition |
-/// |---|---|
-/// | `retention.ms` | on arrival, the record has at most a day left, at most half of a retention below two days, or at most a minute. With `message.timestamp.type=LogAppendTime`, the retention counts from the arrival |
-/// | `retention.bytes` | the record and the backlog after it exceed the limit. Their size is estimated without compression |
-/// | `cleanup.policy` with `compact` | the local topic is not compacted |
-///
-/// The mirror still replicates an expiring record, and the run succeeds. It logs a warning every 10 minutes for each such partition,
-/// counts the offsets in [`MirrorStats::expiring_on_target`], and deletes nothing from the first of them on. Other mirrors of the topic
-/// keep these records too. This also holds in later runs, and ends when you delete the local records, or when you raise the retention
-/// of a target partition that has never deleted a record. A lowered retention applies to the replicated records that the directory
-/// still has. While the target's settings cannot be read, the mirror deletes none of its records.
-///
-/// To keep expiring records that the target has already deleted, correct its settings and replicate them again with a new mirror id. That
-/// duplicates the records that the cluster still has, and you must delete the old mirror's group. To give them up, run
-/// `thalweg topics delete-records TOPIC --partition NUMBER --before OFFSET --execute` with the offset from the warning.
+/// The mirror reads the settings of its targets every 5 seconds while it has work, and deletes no local record while that fails. It warns once of a
+/// target that has a size limit, or that is compacted although its source is not. A migration warns of each setting with which a target keeps
+/// less than its source.
 ///
 /// Compaction continues. While the mirror lags, a compacted topic can lose older values of a key, and tombstones older than
 /// `delete.retention.ms`. The cluster would then keep a key that was deleted locally, so set `delete.retention.ms` above the longest
@@ -138,7 +131,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 /// - A batch above 100 MB needs a higher `receive.message.max.bytes`, which is a librdkafka property.
 /// - A local topic that already exists keeps its settings. If they reject a record, for example by `max.message.bytes`, copying of that
 ///   partition stops before the record, and the other partitions continue. `Mirror::stats` and `run_once` report the error. Change the
-///   setting to resume. If they keep less than those of the source, the mirror warns of the records that [expire](Mirror#retention).
+///   setting to resume. If they keep less than those of the source, the mirror warns once.
 /// - Offsets that the cluster deletes before they are copied count as `lost`.
 ///
 /// A mirror does not replicate a copy back to its source topic, because that would duplicate the records. Exclude the copy from
@@ -181,7 +174,10 @@ pub struct Mirror {
     /// The records that the cluster has rejected. The mutex stays locked while the mirror runs, which prevents a second
     /// thread from running the same mirror.
     rejections_and_run_lock: Mutex<RejectionTracker>,
-    /// When the mirror last warned that it cannot tell which records the target keeps.
+    expiring: Mutex<ExpiringRecords>,
+    /// The warnings about settings that have been logged.
+    logged_warnings: Mutex<HashSet<String>>,
+    /// When the mirror last warned that it cannot read the settings of a target.
     unassessed_warned_at: Mutex<Option<Instant>>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
@@ -206,8 +202,8 @@ pub struct MirrorStats {
     pub put_aside: u64,
     /// The number of offsets that were deleted before they could be replicated.
     pub lost: u64,
-    /// The number of local offsets whose records the target deletes on arrival or shortly after. The mirror deletes neither these
-    /// nor later records of their partitions. It is 0 when copying from a cluster. See [Retention](Mirror#retention).
+    /// The number of records that were too old for the retention of their target when this [`Mirror`] sent them. It is 0 in a
+    /// migration, and when copying from a cluster. See [Retention](Mirror#retention).
     pub expiring_on_target: u64,
     /// The number of dead letters that have moved with their queues, in either direction.
     pub dead_letters_migrated: u64,
@@ -296,6 +292,8 @@ impl Broker {
             backlog: Mutex::new(backlog),
             last_progress: Mutex::new(self.engine().clock.instant()),
             rejections_and_run_lock: Mutex::default(),
+            expiring: Mutex::default(),
+            logged_warnings: Mutex::default(),
             unassessed_warned_at: Mutex::default(),
             stopped: AtomicBool::new(false),
             waker: Mutex::default(),
@@ -378,6 +376,7 @@ impl Mirror {
         self.mark_progress(); // starts the retry timeout
         let outcome = self.run_sessions(mode, &mut rejections);
         *self.waker.lock() = None;
+        self.expiring.lock().warn();
         let mut backlog = self.backlog.lock();
         backlog.commit(&self.engine, &self.config);
         backlog.clear();
@@ -453,8 +452,10 @@ impl Mirror {
         self.refresh_topics(&config)?;
         self.measure_backlog();
         let should_continue = |_| self.should_continue();
+        let targets = self.target_topics(&config).map_err(ClusterFailure::Permanent)?;
         let (mut session, checkpoints) =
-            OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
+            OutboundSession::open(&self.config, &self.id, &targets, rejections.max_batch_bytes, should_continue)?;
+        self.warn_once(session.replication_warning.take());
         let mut source = MirrorSource::new(checkpoints);
         *self.waker.lock() = Some(source.waker());
         let mut next_maintenance = self.now();
@@ -469,14 +470,7 @@ impl Mirror {
             if source.are_all_partitions_blocked() {
                 self.sleep(MAX_FETCH_WAIT);
             } else {
-                let replicated_before = self.stats().handed_over;
                 self.replicate_transaction(mode, &mut session, &mut source, rejections)?;
-                // An idle mirror sends no requests, so the settings that it knows can be old.
-                let is_due = source.limits_requested_at.is_none_or(|then| then + MAINTENANCE_INTERVAL <= self.now());
-                if is_due && replicated_before < self.stats().handed_over {
-                    self.refresh_target_limits(&session, &mut source);
-                }
-                self.find_expiring_records(&mut source);
                 self.update_stats_from_source(&mut source);
             }
         }
@@ -484,7 +478,7 @@ impl Mirror {
             return Ok(());
         }
         self.check_targets(&session, &mut source);
-        self.delete_replicated_records(&source).map_err(ClusterFailure::Permanent)?;
+        self.delete_replicated_records(&mut source).map_err(ClusterFailure::Permanent)?;
         if let Some(error) = self.blocking_error(&source) {
             let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
             return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
@@ -500,7 +494,7 @@ impl Mirror {
             // becomes visible only after a short delay. Open a new session, because opening waits until earlier
             // transactions are visible.
             let (mut fresh_session, _) =
-                OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
+                OutboundSession::open(&self.config, &self.id, &targets, rejections.max_batch_bytes, should_continue)?;
             let groups =
                 groups::translate_group_offsets_to_cluster(&self.engine, &self.config, &mut fresh_session, &source)?;
             self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.translated, groups.already_ahead));
@@ -510,6 +504,13 @@ impl Mirror {
 
     fn config_for(&self, mode: RunMode) -> MirrorConfig {
         MirrorConfig { moves_queues: self.config.groups && mode == RunMode::Once, ..self.config.clone() }
+    }
+
+    /// Returns the names on the cluster of the topics and queues that the mirror copies.
+    fn target_topics(&self, config: &MirrorConfig) -> Result<HashSet<String>> {
+        let is_copied = config.outbound_filter()?;
+        let topics = self.engine.topics.all().into_iter().filter(|topic| is_copied(topic.name()));
+        Ok(topics.map(|topic| config.target_topic(topic.name())).collect())
     }
 
     /// Counts migrated jobs and dead letters, and returns whether to continue.
@@ -544,12 +545,12 @@ impl Mirror {
         Ok(())
     }
 
-    /// Compares the local records with the current settings of their targets. Call this before deleting any.
+    /// Reads the current settings of the targets, and commits the positions. Call this before deleting any record.
     fn check_targets(&self, session: &OutboundSession, source: &mut MirrorSource) {
         if self.manages_retention() && source.partitions.values().any(SourcePartition::has_replicated_records) {
             self.refresh_target_limits(session, source);
         }
-        self.find_expiring_records(source);
+        self.warn_of_targets_that_keep_less(source);
         let mut backlog = self.backlog.lock();
         backlog.update_positions(source);
         backlog.commit(&self.engine, &self.config);
@@ -562,36 +563,26 @@ impl Mirror {
         source.limits_requested_at = Some(self.now());
     }
 
-    /// Finds, counts and reports the local records that their targets do not keep.
-    fn find_expiring_records(&self, source: &mut MirrorSource) {
-        let began = self.now();
-        if let Err(error) = source.assess_new_records(&*self.engine.clock, &|| self.should_continue()) {
-            self.warn_of_unassessed_records(&error);
-        }
-        // Reading a large backlog must not use up the retry timeout.
-        let now = self.now();
-        *self.last_progress.lock() += now.duration_since(began);
-
-        let mut count = 0;
-        for (name, part) in &mut source.partitions {
-            count += part.expiry.expiring().map_or(0, |records| records.offsets.end.abs_diff(records.offsets.start));
-            let Some(records) = part.expiry.take_warning(now) else { continue };
-            let problem = records.describe(name, &format!("topic {} on the cluster", part.target.topic()));
-            let remedy = format!(
-                "To keep them on the cluster, {}; if it has deleted some already, replicate them again with a new mirror id",
-                records.remedy()
+    fn warn_of_targets_that_keep_less(&self, source: &MirrorSource) {
+        for (name, part) in source.partitions.iter().filter(|(name, _)| name.partition() == 0) {
+            let Ok(log) = part.partition.log() else { continue };
+            // A running mirror is meant to have a retention on its target, and reports the records that are too old for it.
+            let is_reported = |conflict: &Conflict| self.config.groups || !matches!(conflict, Conflict::Retention(_));
+            let warning = |conflict| {
+                let target = format!("topic {} on the cluster", part.target.topic());
+                let problem = describe_shortfall(&target, &format!("the local topic {}", name.topic()), conflict);
+                format!("{problem}; {SHORTFALL_REMEDY}")
+            };
+            self.warn_once(
+                part.limits.shortfalls(&TopicLimits::in_effect(&log.config())).filter(is_reported).map(warning),
             );
-            if self.manages_retention() {
-                tracing::warn!(
-                    "{problem}. The mirror deletes neither them nor later records from the directory. {remedy}. \
-                     To give them up, delete the local records before offset {}",
-                    records.offsets.end
-                );
-            } else {
-                tracing::warn!("{problem}. The directory then has their only copy. {remedy}");
-            }
         }
-        self.update_stats(|stats| stats.expiring_on_target = count);
+    }
+
+    fn warn_once(&self, warnings: impl IntoIterator<Item = String>) {
+        for text in warnings.into_iter().filter(|text| self.logged_warnings.lock().insert(text.clone())) {
+            tracing::warn!("{text}");
+        }
     }
 
     fn warn_of_unassessed_records(&self, error: &Error) {
@@ -607,8 +598,29 @@ impl Mirror {
         }
     }
 
-    fn delete_replicated_records(&self, source: &MirrorSource) -> Result<()> {
+    /// Copies the records that release 0.1.7 has withheld to the dead-letter topic. A partition is blocked while that fails.
+    fn copy_withheld_records(&self, source: &mut MirrorSource) {
+        let mut failed = Vec::new();
+        for (name, part) in &mut source.partitions {
+            let Some(withheld) = &mut part.withheld else { continue };
+            let mut expiring = self.expiring.lock();
+            failed.extend(
+                withheld.copy(&self.engine, &part.partition, &mut expiring).err().map(|error| (name.clone(), error)),
+            );
+            expiring.forget_below(&part.partition, withheld.offsets.start);
+            part.withheld.take_if(|withheld| withheld.offsets.is_empty());
+        }
+        for (name, error) in failed {
+            source.block_partition(&name, error);
+        }
+        self.update_stats_from_source(source);
+    }
+
+    fn delete_replicated_records(&self, source: &mut MirrorSource) -> Result<()> {
         if self.manages_retention() {
+            if source.partitions.values().any(|part| part.withheld.is_some()) {
+                self.copy_withheld_records(source);
+            }
             let blocking_groups =
                 retention::delete_replicated_records(&self.engine, source, self.backlog.lock().group())?;
             self.update_stats(|stats| stats.held_by = blocking_groups);
@@ -651,9 +663,12 @@ impl Mirror {
         let topics: HashSet<_> = source.partitions.keys().map(|name| name.topic()).collect();
         let (topics, failure) = (topics.len() as u64, self.blocking_error(source));
         let lost = std::mem::take(&mut source.offsets_deleted_before_replication);
+        let expiring = self.expiring.lock().take_count();
+        self.expiring.lock().warn_if_due(self.now());
         self.update_stats(|stats| {
             (stats.topics, stats.failure) = (topics, failure);
             stats.lost += lost;
+            stats.expiring_on_target += expiring;
         });
         self.backlog.lock().update_positions(source);
         self.measure_backlog();
@@ -687,6 +702,7 @@ impl Mirror {
         while self.should_continue() {
             if next_maintenance <= self.now() {
                 let has_new = inbound.refresh_topics()?;
+                self.warn_once(std::mem::take(&mut inbound.warnings));
                 let topics: HashSet<_> = inbound.partitions().map(|(name, ..)| name.topic().to_owned()).collect();
                 let lost = std::mem::take(&mut inbound.offsets_deleted_before_copy);
                 self.update_stats(|stats| (stats.topics, stats.lost) = (topics.len() as u64, stats.lost + lost));
@@ -696,7 +712,6 @@ impl Mirror {
                 }
                 let is_refresh = next_refresh <= self.now();
                 inbound.commit_checkpoints(is_refresh).map_err(ClusterFailure::Transient)?;
-                inbound.warn_of_expiring_records();
                 let (backlog, oldest) = inbound.uncopied_count_and_oldest_timestamp()?;
                 self.update_backlog_stats(backlog, oldest);
                 if backlog == 0 || was_blocked {
@@ -744,6 +759,10 @@ impl Mirror {
         if fetched.is_empty() {
             return Ok(());
         }
+        // An idle mirror sends no requests, so the settings that it knows can be old.
+        if source.limits_requested_at.is_none_or(|then| then + MAINTENANCE_INTERVAL <= self.now()) {
+            self.refresh_target_limits(session, source);
+        }
         session.begin_transaction()?;
         let (began, mut transaction) = (self.now(), MirrorTransaction::default());
         let outcome = (|| {
@@ -759,6 +778,7 @@ impl Mirror {
                 fetched.retain(|records| 0 < transaction.remaining_record_allowance(rejections, records.partition()));
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
+            self.expiring.lock().sync_copies().map_err(ClusterFailure::Transient)?;
             let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
             session.commit(&checkpoints, |connection_error| {
                 if next_maintenance <= self.now() {
@@ -781,8 +801,9 @@ impl Mirror {
             return Ok(());
         }
         outcome?;
-        source.mark_committed(|name, offset| {
-            rejections.on_commit(name, offset);
+        source.mark_committed(|partition, offset| {
+            rejections.on_commit(partition.name(), offset);
+            self.expiring.lock().forget_below(partition, offset);
             self.mark_progress();
         });
         self.update_stats(|stats| stats.handed_over += transaction.sent.len() as u64);
@@ -807,7 +828,7 @@ impl Mirror {
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut remaining_records) =
             (fetched.batches(true), transaction.remaining_record_allowance(rejections, name));
-        let mut is_full = false;
+        let (mut is_full, now) = (false, self.engine.clock.now());
         while !is_full && blocked.is_none() {
             let records = match batches.next_batch() {
                 Ok(Some(records)) => records,
@@ -826,7 +847,10 @@ impl Mirror {
                 if is_full {
                     break;
                 }
-                match self.dead_letter_if_exhausted(rejections, name, &record) {
+                match self
+                    .keep_if_expiring(part, &record, now)
+                    .and_then(|()| self.dead_letter_if_exhausted(rejections, part, &record))
+                {
                     Ok(true) => {}
                     Ok(false) => {
                         transaction.on_sent(name, &record);
@@ -849,20 +873,45 @@ impl Mirror {
         Ok(())
     }
 
+    /// Reports a record that is too old for its target, and copies it if the mirror is going to delete it. A migration compares the
+    /// settings of the topics instead.
+    fn keep_if_expiring(&self, part: &SourcePartition, record: &Record<'_>, now: Timestamp) -> Result<()> {
+        match part.limits.retention_that_endangers(record.timestamp(), now).filter(|_| !self.config.groups) {
+            Some(retention) => self.expiring.lock().add(
+                &self.engine,
+                &part.partition,
+                record,
+                retention,
+                self.deletes_records_of(part),
+            ),
+            None => Ok(()),
+        }
+    }
+
+    fn deletes_records_of(&self, part: &SourcePartition) -> bool {
+        self.manages_retention() && part.partition.log().is_ok_and(|log| log.config().get_cleanup_policy().deletes())
+    }
+
     /// Dead-letters a record that has used up its attempts, unless that was done before. Returns `true` if the record
     /// must be skipped.
     fn dead_letter_if_exhausted(
         &self,
         rejections: &mut RejectionTracker,
-        name: &TopicPartition,
+        part: &SourcePartition,
         record: &Record<'_>,
     ) -> Result<bool> {
+        let name = part.partition.name();
         let Some((attempts, reason)) = rejections.attempts_and_reason_if_exhausted(&self.config, name, record.offset())
         else {
             return Ok(false);
         };
         if !rejections.is_dead_lettered(name, record.offset()) {
-            write_dead_letter(&self.engine, name, record, attempts, reason)?;
+            let has_copy =
+                self.deletes_records_of(part) && self.expiring.lock().contains(&part.partition, record.offset());
+            if !has_copy {
+                // The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
+                append_dead_letter(&self.engine, WriteKind::Move, name, record, attempts, reason)?.wait()?;
+            }
             rejections.mark_dead_lettered(name, record.offset());
             self.update_stats(|stats| stats.put_aside += 1);
         }

@@ -1,6 +1,6 @@
 //! The cluster side of an outbound mirror: a transactional producer, and the checkpoints that it stores on the cluster.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use rdkafka::config::ClientConfig;
@@ -22,6 +22,7 @@ use crate::kafka::failure::{
     config_failure,
 };
 use crate::kafka::flush::flush;
+use crate::kafka::replication::Replication;
 use crate::kafka::threads::retry_until;
 use crate::kafka::topic_fit::{TopicLimits, TopicNeeds};
 use crate::record::Record;
@@ -57,6 +58,8 @@ pub(super) struct OutboundSession {
     /// The cluster topic that stores this mirror's checkpoints. Mirrors do not share such a topic, because one mirror's
     /// open transaction would keep the others from reading their latest checkpoints.
     checkpoint_topic: String,
+    /// Set if that topic has fewer replicas than a target.
+    pub(super) replication_warning: Option<String>,
     /// Number of records sent in the current transaction. Delivery reports identify a record by this index.
     records_sent_in_transaction: usize,
     /// The time after which the cluster aborts an open transaction.
@@ -69,17 +72,30 @@ impl OutboundSession {
     /// Connects, aborts any transaction of an earlier session, and returns the session with the latest checkpoint for
     /// each key.
     ///
+    /// A new checkpoint topic gets the highest replication among the `targets` that exist.
     /// `batch_bytes` is the maximum batch size, which is the smallest limit of any target topic. See
     /// [`commit`](OutboundSession::commit) for `should_continue`.
     pub(super) fn open(
         config: &MirrorConfig,
         id: &str,
+        targets: &HashSet<String>,
         batch_bytes: i64,
         should_continue: impl FnMut(Option<String>) -> bool,
     ) -> ClusterResult<(Self, HashMap<String, String>)> {
         let cluster = ClusterAdmin::connect(&config.properties)?;
         let name = format!("{MIRROR_PREFIX}{id}");
-        cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
+        let replication = if targets.is_empty() {
+            None
+        } else {
+            Replication::highest_in(&cluster.metadata(None)?, |topic| targets.contains(topic))
+        };
+        cluster.ensure_topic(
+            &name,
+            1,
+            &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact),
+            replication.as_ref(),
+        )?;
+        let replication_warning = replication.map(|it| it.warning_for(&cluster, &name)).transpose()?.flatten();
         let limits = TopicLimits::parse(&cluster.describe_topic_config_with_retry(&name)?);
         if limits.is_some_and(|limits| limits.conflicts_with(TopicNeeds::STATE).next().is_some()) {
             let text =
@@ -97,6 +113,7 @@ impl OutboundSession {
             producer,
             cluster,
             checkpoint_topic: name,
+            replication_warning,
             records_sent_in_transaction: 0,
             transaction_timeout: timeout,
             transaction_began_at: None,

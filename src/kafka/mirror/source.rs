@@ -7,11 +7,10 @@ use uuid::Uuid;
 
 use super::backlog::ReplicationBacklog;
 use super::config::MirrorConfig;
-use super::expiry::ExpiryCheck;
 use super::inbound::is_copy_of;
 use super::rejected::DEFAULT_BATCH_BYTES;
+use super::withheld::WithheldRecords;
 use crate::broker::Engine;
-use crate::clock::Clock;
 use crate::collections::SharedSort;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
@@ -90,8 +89,9 @@ pub(super) struct SourcePartition {
     stop_offset: Offset,
     /// The error that blocks this partition until the next retry.
     blocking_error: Option<Error>,
-    /// Which records the target does not keep.
-    pub(super) expiry: ExpiryCheck,
+    pub(super) withheld: Option<WithheldRecords>,
+    /// The target's settings when they were last read.
+    pub(super) limits: TopicLimits,
     /// Whether the last attempt to read the target's settings has succeeded. Otherwise no local record may be deleted.
     pub(super) are_limits_current: bool,
 }
@@ -103,12 +103,8 @@ impl SourcePartition {
     }
 
     /// Adopts the settings of the target topic, or `None` if they could not be read.
-    fn update_limits(&mut self, limits: Option<TopicLimits>, cluster: &ClusterAdmin) -> Result<()> {
-        if let Some(limits) = limits {
-            self.expiry.update_limits(limits, self.replicated_end_offset, cluster, &self.target)?;
-        }
-        self.are_limits_current = limits.is_some();
-        Ok(())
+    fn update_limits(&mut self, limits: Option<TopicLimits>) {
+        (self.limits, self.are_limits_current) = (limits.unwrap_or(self.limits), limits.is_some());
     }
 
     /// Returns an error if this local partition was copied from the cluster partition that it would be replicated to.
@@ -182,7 +178,7 @@ impl MirrorSource {
                 continue;
             }
             let (target, count) = (config.target_topic(topic.name()), topic.partition_count());
-            let there = cluster.ensure_topic(&target, count, topic.config())?;
+            let there = cluster.ensure_topic(&target, count, topic.config(), None)?;
             let settings = cluster.describe_topic_config_with_retry(&target)?;
             let constraints = TargetTopicConstraints::of(&settings);
             self.max_batch_bytes = self.max_batch_bytes.min(constraints.max_batch_bytes).max(1);
@@ -210,9 +206,7 @@ impl MirrorSource {
                         );
                         return Err(ClusterFailure::permanent(text));
                     }
-                    let now = engine.clock.now();
-                    part.expiry.resume(partition, part.replicated_end_offset, cluster, &part.target, now)?;
-                    part.update_limits(TopicLimits::parse(&settings), cluster)?;
+                    part.update_limits(TopicLimits::parse(&settings));
                 }
             }
         }
@@ -235,7 +229,7 @@ impl MirrorSource {
         let mut result = Ok(());
         for part in self.partitions.values_mut() {
             let limits = settings.get(part.target.topic()).and_then(TopicLimits::parse);
-            part.update_limits(limits, cluster)?;
+            part.update_limits(limits);
             if limits.is_none() && part.has_replicated_records() {
                 let text = format!(
                     "could not read the retention of topic {}: check that it exists, and that the mirror has the \
@@ -243,24 +237,6 @@ impl MirrorSource {
                     part.target.topic()
                 );
                 result = Err(cluster_error(text, true));
-            }
-        }
-        result
-    }
-
-    /// Finds the new local records that their targets will not keep.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a replicated record cannot be read. The other partitions are still assessed.
-    pub(super) fn assess_new_records(&mut self, clock: &dyn Clock, should_continue: &dyn Fn() -> bool) -> Result<()> {
-        let mut result = Ok(());
-        for part in self.partitions.values_mut() {
-            let replicated_end = part.replicated_end_offset;
-            let assessed = part.expiry.assess_new_records(&part.partition, replicated_end, clock, should_continue);
-            // The replication reports an error in the records that it has yet to read.
-            if part.expiry.safe_end() < replicated_end && part.expiry.expiring().is_none() {
-                result = result.and(assessed);
             }
         }
         result
@@ -294,6 +270,12 @@ impl MirrorSource {
         let stop_offset = partition.last_stable_offset()?;
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
+        // The later ones are assessed when they are sent.
+        let withheld = backlog.withheld_records_of(partition).and_then(|mut withheld| {
+            partition.report_evicted(withheld.offsets.clone());
+            withheld.offsets = withheld.offsets.start.max(start)..withheld.offsets.end.min(checkpoint);
+            (!withheld.offsets.is_empty()).then_some(withheld)
+        });
         let source = SourcePartition {
             partition: Arc::clone(partition),
             target: TopicPartition::new(target, partition.name().partition()),
@@ -305,7 +287,8 @@ impl MirrorSource {
             last_replicated_record: last,
             stop_offset,
             blocking_error: None,
-            expiry: backlog.expiry_check_of(partition),
+            withheld,
+            limits: TopicLimits::default(),
             are_limits_current: false,
         };
         self.partitions.insert(partition.name().clone(), source);
@@ -408,12 +391,10 @@ impl MirrorSource {
 
     /// Marks all sent records as replicated, after their transaction has committed. Calls `on_partition_committed` with
     /// each partition of the transaction and its new replicated end offset.
-    pub(super) fn mark_committed(&mut self, mut on_partition_committed: impl FnMut(&TopicPartition, Offset)) {
-        for (name, part) in
-            self.partitions.iter_mut().filter(|(_, part)| part.replicated_end_offset < part.sent_end_offset)
-        {
+    pub(super) fn mark_committed(&mut self, mut on_partition_committed: impl FnMut(&Partition, Offset)) {
+        for part in self.partitions.values_mut().filter(|part| part.replicated_end_offset < part.sent_end_offset) {
             (part.replicated_end_offset, part.last_replicated_record) = (part.sent_end_offset, part.last_sent_record);
-            on_partition_committed(name, part.sent_end_offset);
+            on_partition_committed(&part.partition, part.sent_end_offset);
         }
     }
 

@@ -13,6 +13,7 @@ use super::backlog::{Backlog, PartitionBacklog};
 use super::reader::QueueReader;
 use super::state::{Milestone, StateChange};
 use super::topics::ClusterQueue;
+use super::transport::is_denied;
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
@@ -93,12 +94,17 @@ impl CleanerCore {
         let has_logged = if error.is_retriable() { &self.has_logged_retriable } else { &self.has_logged_permanent };
         if self.queue.transport.check_open().is_ok() && !has_logged.swap(true, Ordering::Relaxed) {
             let topics = &self.queue.topics;
+            let (jobs, retry) = (&topics.jobs, &topics.retry);
+            let advice = if is_denied(error) {
+                format!(
+                    "; the deletion needs the permission Delete on topics {jobs} and {retry}, and Read on the dead-letter topic"
+                )
+            } else {
+                String::new()
+            };
             tracing::warn!(
                 queue = &*topics.jobs,
-                "finished jobs keep their disk space until a later attempt succeeds: {error}; the workers need the permission \
-                 Delete on topics {} and {}, and Read on the dead-letter topic",
-                topics.jobs,
-                topics.retry
+                "finished jobs keep their disk space until a later attempt succeeds: {error}{advice}"
             );
         }
     }

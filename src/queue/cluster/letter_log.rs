@@ -2,7 +2,7 @@
 //! the job was still unfinished after the last change.
 
 use super::reader::QueueReader;
-use super::topics::partitions_of;
+use super::topics::{ClusterQueue, partitions_of};
 use super::transport::Boundary;
 use crate::error::Result;
 use crate::types::{Offset, Timestamp};
@@ -20,17 +20,28 @@ pub(super) struct LetterLog {
     pub(super) deleted_since: Timestamp,
 }
 
+/// The [`tag`](LetterLog::tag) and the [deleted records](LetterLog::deleted) of a dead-letter topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LetterTopic {
+    tag: u64,
+    deleted: Offset,
+}
+
+impl LetterTopic {
+    /// Describes the topic `name`, which is `None` if dead letters are turned off.
+    pub(super) fn read(queue: &ClusterQueue, name: Option<&str>) -> Result<Self> {
+        let Some(name) = name else { return Ok(LetterTopic::default()) };
+        let topic = queue.transport.describe(name)?;
+        let starts = queue.transport.list_offsets(&partitions_of(name, topic.partitions), Boundary::Start)?;
+        Ok(LetterTopic { tag: topic.tag, deleted: starts.into_iter().fold(0, Offset::wrapping_add) })
+    }
+}
+
 impl LetterLog {
-    /// Describes `topic` as it is `now`. What has not changed since the stored description keeps its time.
-    pub(super) fn read(reader: &QueueReader, topic: Option<&str>, now: Timestamp) -> Result<Self> {
-        let (queue, retry_tag, known) = (reader.queue(), reader.retry_tag(), reader.letter_log());
-        let (mut tag, mut deleted) = (0, 0);
-        if let Some(name) = topic {
-            let topic = queue.transport.describe(name)?;
-            let starts = queue.transport.list_offsets(&partitions_of(name, topic.partitions), Boundary::Start)?;
-            (tag, deleted) = (topic.tag, starts.into_iter().fold(0, Offset::wrapping_add));
-        }
-        Ok(LetterLog {
+    /// Describes a topic as it is `now`. What has not changed since the stored description keeps its time.
+    pub(super) fn new(reader: &QueueReader, LetterTopic { tag, deleted }: LetterTopic, now: Timestamp) -> Self {
+        let (retry_tag, known) = (reader.retry_tag(), reader.letter_log());
+        LetterLog {
             tag,
             retry_tag,
             tag_since: known.map_or(0, |known| {
@@ -38,7 +49,7 @@ impl LetterLog {
             }),
             deleted,
             deleted_since: known.filter(|it| (it.tag, it.deleted) == (tag, deleted)).map_or(now, |it| it.deleted_since),
-        })
+        }
     }
 
     pub(super) fn encode(self) -> String {

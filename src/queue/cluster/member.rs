@@ -11,6 +11,8 @@ use super::pool::{Demand, PoolCore};
 use super::reporter::Reporter;
 use super::session::{Session, SessionEvent};
 use super::state::{Report, StateChange};
+use super::topics::{ClusterQueue, partitions_of};
+use super::transport::Boundary;
 use super::window::{FIRST_REPORT_TIMEOUT, REPORT_TIMEOUT};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
@@ -126,7 +128,8 @@ impl Member<'_> {
     /// Asks whether an outage is over, because a turn without work makes no request.
     fn end_outage(&mut self) -> Result<()> {
         if self.outage.may_end(SystemClock.instant()) {
-            self.pool.queue.transport.describe(&self.pool.queue.topics.jobs)?;
+            let ClusterQueue { topics, transport } = &self.pool.queue;
+            transport.list_offsets(&partitions_of(&topics.state, 1), Boundary::End)?;
             self.outage.on_response(SystemClock.instant());
         }
         Ok(())

@@ -14,6 +14,7 @@
 //! | [`loss`] | the report of unfinished jobs that the cluster has deleted |
 //! | [`cleaner`] | the deletion of finished jobs |
 //! | [`session`], [`member`], [`outage`] | the membership in the group, and the thread that drives all of the above |
+//! | [`topic_check`] | the periodic description of the topics, on another thread |
 //! | [`pool`], [`delivery`] | the exchange between that thread and the workers |
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
 //! | [`backend`], [`pushes`] | the other calls of a handle |
@@ -61,6 +62,7 @@ mod settings;
 mod state;
 mod status;
 mod successor;
+mod topic_check;
 mod topics;
 mod transport;
 mod upgrade;
@@ -81,7 +83,7 @@ pub(crate) use settings::ClusterQueueSettings;
 pub(crate) use state::record_of_new_retry_topic;
 pub(crate) use topics::{ClusterQueue, PartitionId, QueueTopics};
 pub(crate) use transport::{
-    Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, SharedRecord,
-    TopicInfo, cluster_error,
+    Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, PERMISSION_ADVICE, QueueTransport, ShareClient,
+    SharedRecord, TopicInfo, cluster_error,
 };
-pub(crate) use upgrade::start_record_of_empty_queue;
+pub(crate) use upgrade::start_record_of_new_queue;

@@ -161,6 +161,10 @@ impl QueueReader {
         self.state.dead_letter_topic.clone().unwrap_or_else(|| format!("dlq.{}", self.queue.topics.jobs))
     }
 
+    pub(super) fn tags(&self) -> [u64; 3] {
+        self.tags
+    }
+
     pub(super) fn jobs_tag(&self) -> u64 {
         self.tags[0]
     }

@@ -10,21 +10,18 @@ use super::reader::QueueReader;
 use super::retry_topic::{RetryTopic, retry_partitions_for};
 use super::settings::ClusterQueueSettings;
 use super::state::{QueueState, StateChange, UpgradePhase};
+use super::topic_check::{QueueTopicsInfo, TopicCheck};
 use super::topics::ClusterQueue;
-use super::transport::{GroupEvent, GroupMember};
+use super::transport::{GroupEvent, GroupMember, cluster_error};
 use super::upgrade::{Upgrade, decide_start_offsets};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::none_if_unknown;
 use crate::types::TopicPartition;
 use crate::wait::{OneShot, Waiter};
 
 const FETCH_WAIT: Duration = Duration::from_millis(100);
-
-/// How often the session checks that its topics were not created again.
-const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a partition must be idle before the session looks for transaction markers at its end.
 const MARKER_CHECK_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -46,7 +43,9 @@ pub(super) struct Session {
     /// Whether jobs of the latest assignment run elsewhere.
     awaits_reports: bool,
     upgrade: Option<Upgrade>,
-    next_topic_check: Instant,
+    topic_check: TopicCheck,
+    /// The latest description of the topics.
+    topics: QueueTopicsInfo,
     next_loss_report: Instant,
 }
 
@@ -79,7 +78,12 @@ impl Session {
             );
             writer.write_state(&[StateChange::Settings(reader.jobs_tag(), new)])?;
         }
-        let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
+        let topics = QueueTopicsInfo::read(queue, settings.dead_letter_topic.as_deref())?;
+        let topics = topics.filter(|topics| topics.tags == reader.tags());
+        let topics = topics.ok_or_else(|| cluster_error("a topic of the queue was created again", true))?;
+        record_dead_letter_topic(&mut reader, &settings, topics, writer)?;
+        let topic_check = TopicCheck::new(queue, settings.dead_letter_topic.clone());
+        let group = queue.transport.join(&queue.topics, waiter)?;
         Ok(Session {
             group,
             reader,
@@ -90,7 +94,8 @@ impl Session {
             has_other_members: false,
             awaits_reports: false,
             upgrade: None,
-            next_topic_check,
+            topic_check,
+            topics,
             next_loss_report: SystemClock.instant(),
         })
     }
@@ -126,17 +131,19 @@ impl Session {
     ) -> Result<SessionEvent> {
         while let Some(event) = self.group.poll()? {
             match event {
-                GroupEvent::Assigned(names) => self.unloaded = Some(names),
+                GroupEvent::Assigned(names) => {
+                    self.unloaded = Some(names);
+                    self.topic_check.refresh()?;
+                }
                 GroupEvent::Revoked => return Ok(SessionEvent::Revoked),
             }
         }
-        if self.unloaded.is_some() || self.next_topic_check <= SystemClock.instant() {
-            let is_outdated = self.reader.is_outdated();
-            self.next_topic_check = SystemClock.instant() + TOPIC_CHECK_INTERVAL;
-            if is_outdated? {
+        if let Some(described) = self.topic_check.poll() {
+            let Some(topics) = described?.filter(|topics| topics.tags == self.reader.tags()) else {
                 return Ok(SessionEvent::Outdated);
-            }
-            self.record_dead_letter_topic(writer)?;
+            };
+            self.topics = topics;
+            record_dead_letter_topic(&mut self.reader, &self.settings, topics, writer)?;
         }
         if let Some(names) = self.unloaded.clone() {
             self.on_assigned(&names)?;
@@ -196,28 +203,14 @@ impl Session {
         self.commit(assignment)
     }
 
-    /// Stores where this member writes its dead letters, unless the state already says so.
-    fn record_dead_letter_topic(&mut self, writer: &mut Writer) -> Result<()> {
-        let (topic, known) = (self.settings.dead_letter_topic.as_deref(), self.reader.letter_log());
-        // A missing topic is created again for the next letter.
-        let log = none_if_unknown(LetterLog::read(&self.reader, topic, SystemClock.now()))?;
-        let name = topic.filter(|topic| *topic != self.reader.dead_letter_topic()).map(str::to_owned);
-        let changes = [
-            log.filter(|log| Some(*log) != known).map(|log| StateChange::Letters(self.reader.jobs_tag(), log)),
-            name.map(StateChange::DeadLetterTopic),
-        ];
-        let changes = Vec::from_iter(changes.into_iter().flatten());
-        writer.write_state(&changes).map(|()| self.on_state_written(changes))
-    }
-
     /// The range assignor divides the retry topic among all members. The member with its first partition looks after the whole queue.
     fn on_assigned(&mut self, names: &[TopicPartition]) -> Result<()> {
-        let ClusterQueue { topics, transport } = self.reader.queue();
+        let topics = &self.reader.queue().topics;
         let own = Vec::from_iter(names.iter().filter(|name| topics.is_retry(name)).map(TopicPartition::partition));
-        let all = transport.describe(&topics.retry)?.partitions;
+        let all = self.topics.retry_partitions;
         self.has_other_members = own.len() < all.unsigned_abs() as usize;
         if own.contains(&0) {
-            self.add_lanes(all)?;
+            self.add_lanes(all);
         }
         if !own.contains(&0) || self.upgrade_phase() == UpgradePhase::Complete {
             self.upgrade = None;
@@ -228,9 +221,9 @@ impl Session {
     }
 
     /// Lets the retry topic, which has `count` partitions, grow with the queue's topic. Logs a warning if it stays smaller.
-    fn add_lanes(&self, count: i32) -> Result<()> {
+    fn add_lanes(&self, count: i32) {
         let ClusterQueue { topics, transport } = self.reader.queue();
-        let partitions = transport.describe(&topics.jobs)?.partitions;
+        let partitions = self.topics.job_partitions;
         let (wanted, ideal) = (retry_partitions_for(partitions), partitions.saturating_mul(DELAY_CLASSES));
         let added = (count < wanted && self.reader.state().may_add_lanes())
             .then(|| transport.add_partitions(&topics.retry, wanted));
@@ -244,7 +237,6 @@ impl Session {
                 topics.retry
             );
         }
-        Ok(())
     }
 
     /// Commits the partitions that have changed.
@@ -280,4 +272,23 @@ impl Session {
         }
         left
     }
+}
+
+/// Stores where a member writes its dead letters, unless the state already says so.
+fn record_dead_letter_topic(
+    reader: &mut QueueReader,
+    settings: &ClusterQueueSettings,
+    topics: QueueTopicsInfo,
+    writer: &mut Writer,
+) -> Result<()> {
+    let log = topics.letters.map(|letters| LetterLog::new(reader, letters, SystemClock.now()));
+    let name = settings.dead_letter_topic.clone().filter(|topic| *topic != reader.dead_letter_topic());
+    let changes = [
+        log.filter(|log| Some(*log) != reader.letter_log()).map(|log| StateChange::Letters(reader.jobs_tag(), log)),
+        name.map(StateChange::DeadLetterTopic),
+    ];
+    let changes = Vec::from_iter(changes.into_iter().flatten());
+    writer.write_state(&changes)?;
+    changes.into_iter().for_each(|change| reader.apply(change));
+    Ok(())
 }

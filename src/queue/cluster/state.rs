@@ -3,6 +3,7 @@
 //! | key | value | meaning |
 //! |---|---|---|
 //! | `start <tag> <random>` | an offset for each partition | Earlier jobs belong to the [share group](super::upgrade). The first record wins. |
+//! | `first <tag> <random>` | an offset for each partition | The topic had no earlier records when it became a queue. The first record wins. |
 //! | `moved <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
 //! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
 //! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. With `alone`, a crash uses an attempt. |
@@ -77,6 +78,7 @@ pub(super) enum UpgradePhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StateChange {
     Start(u64, Vec<Offset>),
+    First(u64, Vec<Offset>),
     Phase(u64, UpgradePhase),
     Progress(PartitionId, Progress),
     /// `None` deletes a report.
@@ -99,9 +101,10 @@ pub(super) enum StateChange {
 impl StateChange {
     pub(super) fn encode(&self, topics: &QueueTopics) -> OwnedRecord {
         let (key, value) = match self {
-            StateChange::Start(tag, offsets) => {
+            StateChange::Start(tag, offsets) | StateChange::First(tag, offsets) => {
+                let word = if matches!(self, StateChange::Start(..)) { "start" } else { "first" };
                 let offsets: Vec<_> = offsets.iter().map(Offset::to_string).collect();
-                (format!("start {tag:x} {}", Uuid::new_v4().simple()), Some(offsets.join(" ")))
+                (format!("{word} {tag:x} {}", Uuid::new_v4().simple()), Some(offsets.join(" ")))
             }
             StateChange::Phase(tag, phase) => {
                 let word = match phase {
@@ -163,6 +166,9 @@ impl StateChange {
             (["start", topic, _], Some(offsets)) => {
                 StateChange::Start(tag(topic)?, offsets.split_whitespace().map(offset).collect::<Result<_, _>>()?)
             }
+            (["first", topic, _], Some(offsets)) => {
+                StateChange::First(tag(topic)?, offsets.split_whitespace().map(offset).collect::<Result<_, _>>()?)
+            }
             (["moved", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Moved),
             (["upgraded", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Complete),
             (["progress", _], Some(text)) => {
@@ -202,6 +208,7 @@ impl StateChange {
 #[derive(Debug, Default)]
 pub(super) struct QueueState {
     starts: HashMap<u64, Vec<Offset>>,
+    firsts: HashMap<u64, Vec<Offset>>,
     phases: HashMap<u64, UpgradePhase>,
     progress: HashMap<PartitionId, Progress>,
     /// Each report has the time at which it was read, because the clocks of two members may differ. One that was
@@ -224,6 +231,7 @@ impl QueueState {
     pub(super) fn apply(&mut self, change: StateChange, read_at: Option<Instant>) {
         match change {
             StateChange::Start(tag, offsets) => _ = self.starts.entry(tag).or_insert(offsets),
+            StateChange::First(tag, offsets) => _ = self.firsts.entry(tag).or_insert(offsets),
             StateChange::Phase(tag, phase) => _ = self.phases.insert(tag, phase.max(self.upgrade_phase(tag))),
             StateChange::Progress(id, progress) => _ = self.progress.insert(id, progress),
             StateChange::Job(position, None) => _ = self.reports.remove(&position),
@@ -274,7 +282,9 @@ impl QueueState {
 
     /// Returns the progress of a partition that has no commit.
     pub(super) fn progress(&self, id: PartitionId) -> Progress {
-        let start = || start_of(self.start_offsets(id.tag).unwrap_or_default(), id.number);
+        let offset_in =
+            |offsets: &HashMap<u64, Vec<Offset>>| offsets.get(&id.tag).map_or(0, |it| start_of(it, id.number));
+        let start = || offset_in(&self.starts).max(offset_in(&self.firsts));
         self.progress.get(&id).cloned().unwrap_or_else(|| Progress::starting_at(start()))
     }
 

@@ -17,6 +17,13 @@ pub(crate) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Er
     Error::new(ErrorKind::Cluster { reason: reason.into(), is_retriable })
 }
 
+/// The end of the message of an error that a missing permission has caused.
+pub(crate) const PERMISSION_ADVICE: &str = "; grant the permissions that the manual lists for queues";
+
+pub(super) fn is_denied(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason.ends_with(PERMISSION_ADVICE))
+}
+
 /// A connection to a cluster.
 pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
     /// Describes a topic. Fails with `UnknownTopicOrPartition` if it does not exist.

@@ -39,13 +39,20 @@ fn end_offsets(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<Vec<
     transport.list_offsets(&partitions_of(&topics.jobs, transport.describe(&topics.jobs)?.partitions), Boundary::End)
 }
 
-/// Returns the record that exempts a queue from the upgrade, if its topic has never had a job.
-pub(crate) fn start_record_of_empty_queue(queue: &ClusterQueue) -> Result<Option<OwnedRecord>> {
-    let tag = queue.transport.describe(&queue.topics.jobs)?.tag;
-    Ok(end_offsets(queue)?
-        .iter()
-        .all(|end| *end == 0)
-        .then(|| StateChange::Start(tag, Vec::new()).encode(&queue.topics)))
+/// Returns the record that says where the jobs of a queue begin, if it is opened for the first time.
+///
+/// A topic that has never had a record is exempt from the upgrade. The records that another topic has already lost were never jobs.
+pub(crate) fn start_record_of_new_queue(queue: &ClusterQueue) -> Result<Option<OwnedRecord>> {
+    let ClusterQueue { topics, transport } = queue;
+    let jobs = transport.describe(&topics.jobs)?;
+    let partitions = partitions_of(&topics.jobs, jobs.partitions);
+    if transport.list_offsets(&partitions, Boundary::End)?.iter().all(|end| *end == 0) {
+        return Ok(Some(StateChange::Start(jobs.tag, Vec::new()).encode(topics)));
+    }
+    if transport.list_offsets(&partitions_of(&topics.state, 1), Boundary::End)? != [0] {
+        return Ok(None);
+    }
+    Ok(Some(StateChange::First(jobs.tag, transport.list_offsets(&partitions, Boundary::Start)?).encode(topics)))
 }
 
 /// Returns the offsets below which a share group may have finished jobs, for a queue whose start is not decided.

@@ -1,9 +1,15 @@
 //! Tests of targets that delete records as soon as they arrive, with thalweg's own server as the cluster.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use tempfile::TempDir;
 use thalweg::kafka::MirrorConfig;
 use thalweg::testing::{TestServer, server};
-use thalweg::{Broker, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition};
+use thalweg::{
+    Broker, BrokerConfig, OffsetAndMetadata, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig,
+    TopicPartition,
+};
 
 use super::on_server::{eventually, with_running_mirror};
 
@@ -59,9 +65,15 @@ impl Setup {
         self.cluster.broker().alter_topic("t", config(settings)).unwrap();
     }
 
-    /// Does what the cluster's retention would do.
-    fn delete_on_target(&self, before: i64) {
-        self.cluster.broker().partition(&partition("t")).unwrap().delete_records(before).unwrap();
+    /// Returns the end offset of the target. Each of the mirror's transactions adds a marker.
+    fn target_end(&self) -> i64 {
+        self.cluster.broker().partition(&partition("t")).unwrap().log_end().unwrap()
+    }
+
+    /// Returns the original offsets of the records in `dlq.mirror`.
+    fn copied_offsets(&self) -> Vec<i64> {
+        let letters = ReadOnlyBroker::open(self.dir.path()).unwrap().dead_letters("mirror").unwrap();
+        letters.iter().map(|letter| letter.offset).collect()
     }
 
     /// Runs `thalweg mirror --once`, which must succeed. Returns its standard output and its standard error.
@@ -94,27 +106,36 @@ fn assert_one_warning(warnings: &[String], parts: &[&str]) {
 }
 
 #[test]
-fn records_beyond_the_targets_retention_stay_local_until_they_are_deleted() {
+fn records_beyond_the_targets_retention_are_copied_once_and_then_deleted() {
     let setup = Setup::new(&MIXED_AGES, &[WEEK]);
-    for _ in 0..2 {
-        let parts = ["offsets 1 to 2 of t-0", "topic t on the cluster", "retention.ms=604800000", "raise", "offset 3"];
-        assert_one_warning(&setup.mirror(&[]), &parts);
-        assert_eq!(setup.local_start(), 1);
-    }
-    setup.change_directory(|broker| _ = broker.partition(&partition("t")).unwrap().delete_records(3).unwrap());
+    assert_one_warning(
+        &setup.mirror(&[]),
+        &["records of t-0", "retention.ms=604800000", "2 at offsets 1 to 2", "dlq.mirror"],
+    );
     assert_eq!(setup.mirror(&[]), [""; 0]);
-    assert_eq!(setup.local_start(), 4);
+    assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
+
+    setup.change_directory(|broker| assert_eq!(broker.redrive("mirror", |_| true, None).unwrap().sent, 2));
+    assert_eq!(setup.mirror(&[]), [""; 0], "a redriven record has a new timestamp");
+    assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (6, vec![], 8));
 }
 
 #[test]
-fn record_that_expires_shortly_after_its_arrival_stays_local() {
-    let setup = Setup::new(&[5 * DAY_MS, 7 * DAY_MS - HOUR_MS], &[WEEK]);
-    assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 1"]);
-    assert_eq!(setup.local_start(), 1);
+fn only_a_record_that_expires_within_an_hour_is_copied() {
+    let setup = Setup::new(&[6 * DAY_MS, 7 * DAY_MS - 2 * HOUR_MS, 7 * DAY_MS - HOUR_MS / 2], &[WEEK]);
+    assert_one_warning(&setup.mirror(&[]), &["1 at offsets 2 to 2"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (3, vec![2]));
 }
 
 #[test]
-fn retention_that_does_not_apply_keeps_no_record_local() {
+fn record_that_stays_in_its_topic_is_not_copied() {
+    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
+    assert_one_warning(&setup.mirror(&["--keep"]), &["offsets 1 to 2", "only copy"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (0, vec![]));
+}
+
+#[test]
+fn retention_that_does_not_apply_causes_no_copy() {
     let append_time = Setup::new(&MIXED_AGES, &[WEEK, ("message.timestamp.type", "LogAppendTime")]);
     let only_compacted = Setup::new(&MIXED_AGES, &[WEEK, ("cleanup.policy", "compact")]);
     only_compacted.change_directory(|broker| {
@@ -122,7 +143,7 @@ fn retention_that_does_not_apply_keeps_no_record_local() {
     });
     for setup in [append_time, only_compacted] {
         assert_eq!(setup.mirror(&[]), [""; 0]);
-        assert_eq!(setup.local_start(), 4);
+        assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![]));
     }
 }
 
@@ -132,82 +153,78 @@ fn retention_of_a_target_that_is_also_compacted_applies() {
     let setup = Setup::new(&MIXED_AGES, &[WEEK, policy]);
     setup.change_directory(|broker| _ = broker.alter_topic("t", config(&[UNLIMITED, policy])).unwrap());
     assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 2", "retention.ms"]);
-    assert_eq!(setup.local_start(), 1);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
 }
 
 #[test]
-fn backlog_above_the_targets_size_limit_stays_local() {
-    let limit = ("retention.bytes", "10500");
-    let large = Setup::new(&[0; 30], &[UNLIMITED, limit]);
-    assert_one_warning(&large.mirror(&[]), &["offsets 0 to 19", "retention.bytes=10500"]);
-    assert_eq!(large.local_start(), 0);
-
-    let small = Setup::new(&[0; 10], &[UNLIMITED, limit]);
-    assert_eq!(small.mirror(&[]), [""; 0]);
-    assert_eq!(small.local_start(), 10);
+fn size_limit_or_compaction_of_the_target_only_causes_a_warning() {
+    for (key, value) in [("retention.bytes", "10500"), ("cleanup.policy", "compact")] {
+        let setup = Setup::new(&[0; 30], &[UNLIMITED, (key, value)]);
+        assert_one_warning(&setup.mirror(&[]), &["topic t on the cluster", &format!("{key}={value}")]);
+        assert_eq!((setup.local_start(), setup.copied_offsets()), (30, vec![]));
+    }
 }
 
 #[test]
-fn records_stay_local_if_only_the_target_is_compacted() {
-    let setup = Setup::new(&[0; 3], &[("cleanup.policy", "compact")]);
-    assert_one_warning(&setup.mirror(&[]), &["offsets 0 to 2", "cleanup.policy=compact"]);
-    assert_eq!(setup.local_start(), 0);
-}
-
-#[test]
-fn raised_retention_frees_local_records_only_if_the_target_still_has_them() {
-    let in_time = Setup::new(&MIXED_AGES, &[WEEK]);
-    assert_eq!(in_time.mirror(&[]).len(), 1);
-    in_time.alter_target(&[UNLIMITED]);
-    assert_eq!(in_time.mirror(&[]), [""; 0]);
-    assert_eq!(in_time.local_start(), 4);
-
-    let too_late = Setup::new(&MIXED_AGES, &[WEEK]);
-    too_late.mirror(&[]);
-    too_late.delete_on_target(2);
-    too_late.alter_target(&[UNLIMITED]);
-    assert_one_warning(&too_late.mirror(&[]), &["offsets 1 to 2", "retention.ms=604800000"]);
-    assert_eq!(too_late.local_start(), 1);
-}
-
-#[test]
-fn records_that_the_target_has_deleted_stay_local_without_the_mirrors_group() {
-    let setup = Setup::new(&[30 * DAY_MS; 4], &[WEEK]);
-    setup.mirror(&["--keep", "--id", "m"]);
-    setup.delete_on_target(4);
-    setup.alter_target(&[UNLIMITED]);
-    let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
-    setup.change_directory(|broker| broker.delete_group(&group).unwrap());
-    assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 0 to 3"]);
-    assert_eq!(setup.local_start(), 0);
-}
-
-#[test]
-fn lowered_retention_applies_to_the_records_of_an_earlier_run() {
+fn records_that_release_0_1_7_has_withheld_are_copied_before_they_are_deleted() {
     let setup = Setup::new(&MIXED_AGES, &[UNLIMITED]);
-    assert_eq!(setup.mirror(&["--keep"]), [""; 0]);
-    setup.alter_target(&[WEEK]);
-    assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 2"]);
-    assert_eq!(setup.local_start(), 1);
-}
-
-#[test]
-fn second_mirror_keeps_the_records_that_the_first_ones_target_deletes() {
-    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
-    setup.mirror(&[]);
+    setup.mirror(&["--keep", "--id", "m"]);
+    let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
+    let assessment = "assessed 4 604800000 -1 true false false 1 3 retention.ms=604800000";
+    let commit = [(partition("t"), OffsetAndMetadata::new(4).with_metadata(assessment))];
+    setup.change_directory(|broker| _ = broker.alter_group_offsets(&group, &commit).unwrap());
     setup.mirror(&["--id", "other", "--prefix", "other."]);
-    assert_eq!(setup.local_start(), 1);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (1, vec![]), "another mirror must keep them too");
+
+    assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 1 to 2", "dlq.mirror"]);
+    assert_eq!(setup.mirror(&["--id", "m"]), [""; 0]);
+    assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
 }
 
 #[test]
-fn migration_and_its_preview_name_the_records_that_the_target_deletes() {
-    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
+fn small_store_keeps_accepting_records_after_one_from_1970() {
+    let setup = Setup::new(&[55 * 365 * DAY_MS], &[WEEK]);
+    let broker = Broker::open_with(setup.dir.path(), BrokerConfig::new().store_max_bytes(Some(1 << 20))).unwrap();
+    let mirror = broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers())).unwrap();
+    for _ in 0..4 {
+        send_aged(&broker, "t", &[0; 500]);
+        mirror.run_once().unwrap();
+    }
+    assert_eq!((mirror.stats().expiring_on_target, broker.dead_letters("mirror").unwrap().len()), (1, 1));
+}
+
+#[test]
+fn copies_that_fill_the_store_block_their_partition_until_they_are_discarded() {
+    let setup = Setup::new(&[30 * DAY_MS; 900], &[WEEK]);
+    let broker = Broker::open_with(setup.dir.path(), BrokerConfig::new().store_max_bytes(Some(1 << 20))).unwrap();
+    let mirror = broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers())).unwrap();
+    let copied = RefCell::new(BTreeSet::new());
+    let ended = with_running_mirror(&mirror, |_| {
+        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("store is full")));
+        eventually(|| {
+            let is_finished = broker.partition(&partition("t")).unwrap().log_start().unwrap() == 900;
+            broker.discard("mirror", |letter| copied.borrow_mut().insert(letter.offset)).unwrap();
+            is_finished
+        });
+    });
+    ended.unwrap();
+    assert!(copied.into_inner().into_iter().eq(0..900));
+}
+
+#[test]
+fn migration_and_its_preview_warn_only_if_the_target_keeps_less() {
+    let setup = Setup::new(&[0; 3], &[WEEK]);
     let (notices, _) = setup.run("--to", &["--preview", "--json"]);
     let notice: serde_json::Value = serde_json::from_str(&notices).unwrap();
     assert_eq!((&notice["queue"], &notice["kind"]), (&"t".into(), &"target-topic".into()));
-    assert!(notice["problem"].as_str().unwrap().contains("offsets 1 to 2"), "{notice}");
-    assert_one_warning(&setup.mirror(&["--groups"]), &["offsets 1 to 2", "only copy"]);
+    assert!(notice["problem"].as_str().unwrap().contains("retention.ms=604800000"), "{notice}");
+    assert_one_warning(&setup.mirror(&["--groups"]), &["retention.ms=604800000", "the local topic t keeps"]);
     assert_eq!(setup.local_start(), 0);
+
+    let equal = Setup::new(&[7 * DAY_MS - HOUR_MS / 2, 0], &[WEEK]);
+    equal.change_directory(|broker| _ = broker.alter_topic("t", config(&[WEEK])).unwrap());
+    assert_eq!(equal.run("--to", &["--preview", "--json"]).0, "");
+    assert_eq!(equal.mirror(&["--groups"]), [""; 0]);
 }
 
 #[test]
@@ -233,7 +250,7 @@ fn inbound_mirror_warns_only_if_the_local_topic_keeps_less_than_its_source() {
     send_aged(setup.cluster.broker(), "t", &MIXED_AGES);
     setup.change_directory(|broker| _ = broker.alter_topic("t", config(&[WEEK])).unwrap());
     let warnings = warnings_in(&setup.run("--from", &[]).1);
-    assert_one_warning(&warnings, &["offsets 1 to 2 of t-0", "local topic t", "retention.ms=604800000"]);
+    assert_one_warning(&warnings, &["the local topic t has retention.ms=604800000", "topic t on the cluster keeps"]);
 
     setup.alter_target(&[WEEK]);
     assert_eq!(warnings_in(&setup.run("--from", &["--prefix", "new."]).1), [""; 0]);
@@ -260,10 +277,14 @@ fn running_mirror_follows_the_settings_of_its_targets() {
         eventually(|| mirror.stats().records_mirrored() == 12);
         setup.cluster.broker().delete_topic("deleted").unwrap();
         setup.alter_target(&[WEEK]);
-        eventually(|| mirror.stats().expiring_on_target == 2);
+        eventually(|| {
+            send_aged(&broker, "t", &[30 * DAY_MS]);
+            0 < mirror.stats().expiring_on_target
+        });
         commit(&all, 4);
-        eventually(|| start_of("healthy") == 4 && 0 < start_of("t"));
+        eventually(|| start_of("healthy") == 4 && start_of("t") == 4);
     });
     ended.unwrap();
-    assert_eq!(all.map(start_of), [1, 0, 4]);
+    assert_eq!(all.map(start_of), [4, 0, 4]);
+    assert!(!broker.dead_letters("mirror").unwrap().is_empty());
 }

@@ -18,6 +18,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 const CHECKS: &[Check<str>] = &[
     ("lost-unread", jobs_that_were_deleted_before_the_first_worker_leave_one_letter),
+    ("lost-earlier", records_that_were_deleted_before_the_topic_became_a_queue_are_no_loss),
     ("lost-scattered", letter_lists_only_the_unfinished_offsets),
     ("lost-delayed", deleted_retries_and_delayed_jobs_are_reported_by_an_otherwise_empty_run),
     ("lost-running", running_worker_reports_only_the_jobs_that_it_has_not_read),
@@ -73,6 +74,18 @@ fn run_one_more(queue: Queue) {
 pub(super) fn reset_group(cluster: &Cluster, queue: &str, offset: i64) {
     let mut operator = cluster.consumer(ConsumerConfig::new().group_id(format!("{queue}.thalweg-workers"))).unwrap();
     operator.commit_sync_offsets(&[(TopicPartition::new(queue, 0), OffsetAndMetadata::new(offset))]).unwrap();
+}
+
+fn records_that_were_deleted_before_the_topic_became_a_queue_are_no_loss(address: &str, name: &str) {
+    let cluster = Cluster::connect(address).unwrap();
+    cluster.create_topic(name, 1, TopicConfig::new().retention(None)).unwrap();
+    let records = ["old", "old", "kept"].map(|value| ProducerRecord::new(name, value));
+    cluster.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
+    delete_before(address, name, 0, 2);
+    let queue = cluster.queue(name).unwrap();
+    assert_eq!((queue.len().unwrap(), run_all(&queue)), (1, vec!["kept 1".to_owned()]));
+    queue.close(Duration::ZERO).unwrap();
+    assert_eq!(messages(&cluster, name), [""; 0]);
 }
 
 fn jobs_that_were_deleted_before_the_first_worker_leave_one_letter(address: &str, name: &str) {

@@ -3,6 +3,7 @@
 
 mod attempts;
 mod checks;
+mod failover;
 mod losses;
 mod migration;
 mod on_cluster;

@@ -42,6 +42,11 @@ pub(super) fn is_logged(queue: &str, text: &str) -> bool {
     String::from_utf8_lossy(&LOG.lock().unwrap()).lines().any(|line| line.contains(&field) && line.contains(text))
 }
 
+/// Returns whether any warning has had this text, since the first call of [`is_logged`].
+pub(super) fn is_any_logged(text: &str) -> bool {
+    String::from_utf8_lossy(&LOG.lock().unwrap()).contains(text)
+}
+
 /// A server whose clients connect through a relay.
 struct RelayedServer {
     relay: Relay,

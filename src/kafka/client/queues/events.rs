@@ -13,7 +13,7 @@ use rdkafka::types::RDKafkaRespErr;
 use crate::error::{Error, Result};
 use crate::kafka::client::cluster::{ClusterConnection, set_defaults};
 use crate::kafka::failure::{cluster_error, config_failure, is_connection_rejected};
-use crate::queue::GroupEvent;
+use crate::queue::{GroupEvent, PERMISSION_ADVICE};
 use crate::sync::{Arc, Mutex};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
@@ -125,7 +125,7 @@ pub(super) fn queue_error(operation: &str, code: Option<RDKafkaErrorCode>, text:
     use RDKafkaErrorCode as Code;
     let advice = match code {
         Some(Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed | Code::ClusterAuthorizationFailed) => {
-            Some("; grant the permissions that the manual lists for queues")
+            Some(PERMISSION_ADVICE)
         }
         Some(Code::InvalidSessionTimeout) => {
             Some("; set the property session.timeout.ms to a value that the cluster allows")

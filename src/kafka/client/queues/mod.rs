@@ -14,10 +14,11 @@ use crate::broker::Broker;
 use crate::client_types::OwnedRecord;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::replication::Replication;
 use crate::kafka::topic_fit::{Conflict, QueueTopicRole, TopicLimits};
 use crate::queue::{
     ClusterQueue, ClusterQueueSettings, DeadLetter, Queue, QueueConfig, QueueTopics, Redriven, RetryTopic,
-    record_of_new_retry_topic, start_record_of_empty_queue,
+    record_of_new_retry_topic, start_record_of_new_queue,
 };
 use crate::sync::Arc;
 
@@ -25,8 +26,9 @@ impl Cluster {
     /// Opens a job queue on the cluster with the settings that a migration has stored, or else with the defaults. See [`Broker::queue`], and the
     /// [differences](crate::manual::cluster#queues).
     ///
-    /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist. It logs a
-    /// warning for an existing one whose retention would delete unfinished jobs or dead letters.
+    /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist. The last three get
+    /// the replication of the first. It logs a warning for an existing one that has fewer replicas, or whose retention would delete
+    /// unfinished jobs or dead letters.
     ///
     /// # Errors
     ///
@@ -51,7 +53,7 @@ impl Cluster {
         self.connection().check_open()?;
         let settings = ClusterQueueSettings::new(name, config)?;
         let admin = &self.connection().admin;
-        admin.ensure_topic(name, 1, &settings.topic)?;
+        admin.ensure_topic(name, 1, &settings.topic, None)?;
         let topic = admin.topic_config(name)?;
         self.check_queue_topic(name, QueueTopicRole::Jobs, &topic, topic.get_max_message_bytes())?;
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
@@ -64,7 +66,7 @@ impl Cluster {
             );
         }
         if let Some(dead_letters) = &settings.dead_letter_topic
-            && let Some(config) = self.ensure_dead_letter_topic(dead_letters, max_job_bytes)?
+            && let Some(config) = self.ensure_dead_letter_topic(name, dead_letters, max_job_bytes)?
         {
             self.check_queue_topic(dead_letters, QueueTopicRole::DeadLetters, &config, max_job_bytes)?;
         }
@@ -83,7 +85,7 @@ impl Cluster {
             retry_topic.refresh()?;
             producer.partitions_for(&queue.topics.retry)?;
             let records =
-                [is_new.then(|| record_of_new_retry_topic(&queue.topics)), start_record_of_empty_queue(&queue)?];
+                [is_new.then(|| record_of_new_retry_topic(&queue.topics)), start_record_of_new_queue(&queue)?];
             producer.send_all(records.iter().flatten().map(OwnedRecord::as_record))?.wait().map(drop)
         });
         match prepared {
@@ -95,12 +97,19 @@ impl Cluster {
     }
 
     /// Creates a dead-letter topic unless it exists. Returns the settings of an existing one, if they can be read.
-    fn ensure_dead_letter_topic(&self, topic: &str, max_job_bytes: usize) -> Result<Option<TopicConfig>> {
+    fn ensure_dead_letter_topic(&self, queue: &str, topic: &str, max_job_bytes: usize) -> Result<Option<TopicConfig>> {
         let admin = &self.connection().admin;
+        let replication = Replication::of_topic(admin, queue)?;
         if admin.partition_count(topic)?.is_none() {
-            admin.create_topic(topic, 1, &ClusterQueueSettings::config_of_copies(max_job_bytes))?;
+            admin.create_topic(
+                topic,
+                1,
+                &ClusterQueueSettings::config_of_copies(max_job_bytes),
+                replication.as_ref(),
+            )?;
             return Ok(None);
         }
+        self.check_replication(topic, replication.as_ref())?;
         // A queue works without the permission to read these settings.
         let config = admin.disclosed_topic_config(topic).ok().flatten();
         if config.is_none() {
@@ -133,6 +142,16 @@ impl Cluster {
                 }
             };
             return Err(Error::illegal_argument(format!("topic {topic} {refusal}")));
+        }
+        Ok(())
+    }
+
+    /// Warns if one of a queue's topics has fewer replicas than the topic of its jobs.
+    fn check_replication(&self, topic: &str, of_jobs: Option<&Replication>) -> Result<()> {
+        if let Some(of_jobs) = of_jobs
+            && let Some(text) = of_jobs.warning_for(&self.connection().admin, topic)?
+        {
+            self.warn_once(topic, text);
         }
         Ok(())
     }

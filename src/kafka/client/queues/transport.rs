@@ -14,6 +14,7 @@ use crate::kafka::Cluster;
 use crate::kafka::client::reader::{partition_offset_list, retry_during_leader_change};
 use crate::kafka::client::writer::ProducerRole;
 use crate::kafka::failure::cluster_error;
+use crate::kafka::replication::Replication;
 use crate::kafka::threads::spawn;
 use crate::kafka::topic_fit::QueueTopicRole;
 use crate::producer::Producer;
@@ -51,19 +52,25 @@ impl QueueTransport for KafkaQueueTransport {
         let (admin, classes) = (&self.0.connection().admin, QueueTopics::RETRY_PARTITIONS);
         let max_job_bytes = self.topic_config(&topics.jobs)?.get_max_message_bytes();
         let (config, mut is_new) = (ClusterQueueSettings::config_of_copies(max_job_bytes), false);
-        let existing = admin.partition_count(&topics.retry)?;
+        let (existing, replication) =
+            (admin.partition_count(&topics.retry)?, Replication::of_topic(admin, &topics.jobs)?);
+        let replication = replication.as_ref();
         if existing.is_none() {
             let wanted = retry_partitions_for(self.describe(&topics.jobs)?.partitions);
-            is_new = match admin.create_topic(&topics.retry, wanted, &config) {
+            is_new = match admin.create_topic(&topics.retry, wanted, &config, replication) {
                 // A policy may limit the partitions. The workers then warn that delayed jobs do not scale.
                 Err(error) if !error.is_retriable() && classes < wanted => {
-                    admin.create_topic(&topics.retry, classes, &config)
+                    admin.create_topic(&topics.retry, classes, &config, replication)
                 }
                 created => created,
             }?;
+        } else {
+            self.0.check_replication(&topics.retry, replication)?;
         }
         if admin.partition_count(&topics.state)?.is_none() {
-            admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS)?;
+            admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS, replication)?;
+        } else {
+            self.0.check_replication(&topics.state, replication)?;
         }
         // An administrator may have created them.
         let [retry, state] = [&topics.retry, &topics.state].map(|topic| self.topic_config(topic));
@@ -85,7 +92,7 @@ impl QueueTransport for KafkaQueueTransport {
 
     fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()> {
         let max_job_bytes = self.topic_config(queue)?.get_max_message_bytes();
-        if let Some(config) = self.0.ensure_dead_letter_topic(topic, max_job_bytes)?
+        if let Some(config) = self.0.ensure_dead_letter_topic(queue, topic, max_job_bytes)?
             && let Err(error) = self.0.check_queue_topic(topic, QueueTopicRole::DeadLetters, &config, max_job_bytes)
         {
             self.0.warn_once(topic, error.to_string()); // only opening a queue refuses a topic
