@@ -109,6 +109,9 @@ impl<'a> JobBuilder<'a> {
     }
 
     /// Schedules the job for `time`, which is a `SystemTime` or a [`Timestamp`]. A time in the past is due immediately.
+    ///
+    /// The broker's clock decides. That of a `TestBroker` starts in 2023, so a test uses [`delay`](JobBuilder::delay), or
+    /// `due_at(broker.now() + millis)`, instead of `SystemTime::now()`.
     pub fn due_at(self, time: impl IntoTimestamp) -> Self {
         self.at(time.into_timestamp())
     }

@@ -16,6 +16,8 @@ use crate::types::Timestamp;
 /// [`run_due`](crate::queue::Queue::run_due) or [`run_due_async`](crate::queue::Queue::run_due_async) instead of starting
 /// workers. A handler's panic only fails its job, so make your assertions outside the handler.
 ///
+/// The clock starts in 2023, so a job with `due_at(SystemTime::now() + ..)` is years away. Use `delay`, or `due_at(broker.now() + millis)`.
+///
 /// ```
 /// use std::time::Duration;
 /// use thalweg::simulation::TestBroker;
