@@ -395,9 +395,10 @@ impl QueueState {
 impl UnwrittenProducerBatches for PartitionQueue {
     fn write(&self) -> bool {
         let (Some(core), Some(this)) = (self.core.upgrade(), self.this.upgrade()) else { return false };
-        let is_retrying = self.writer.lock().retrying.is_some();
         let (end, limits) = {
             let mut state = self.state.lock();
+            let is_retrying =
+                !state.in_flight.is_empty() && self.writer.try_lock().is_some_and(|writer| writer.retrying.is_some());
             match state.open_batch.as_ref().filter(|pending| pending.is_prompt && is_retrying) {
                 // It cannot leave yet, and a batch for each record would soon exhaust `buffer.memory`.
                 Some(&PendingBatch { linger_deadline, .. }) => this.schedule_timer(&mut state, &core, linger_deadline),

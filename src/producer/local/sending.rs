@@ -575,10 +575,10 @@ impl ProducerCore {
     /// whether the batches all completed by `deadline`. The deadline does not limit the syncs.
     pub(in crate::producer) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let started = self.engine.clock.instant();
+        queues.iter().for_each(|queue| queue.on_sender_waits(self));
         let all_completed = self.write_and_wait(queues, deadline);
         let mut targets = Vec::new();
         let mut outcome = Ok(());
-        queues.iter().for_each(|queue| queue.on_sender_waits(self));
         let written = queues.iter().filter_map(|queue| queue.last_append_end_offset());
         for (partition, end) in written.filter(|(partition, _)| partition.check_exists().is_ok()) {
             match partition.is_acknowledgeable(end) {

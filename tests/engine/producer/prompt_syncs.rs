@@ -269,3 +269,23 @@ fn records_share_batches_while_the_disk_is_full() {
         assert!(fixture.log_end() == 500 && batch_count(&producer) < 40, "{} batches", batch_count(&producer));
     });
 }
+
+#[test]
+fn waiter_counts_for_all_its_partitions_although_their_writes_take_long() {
+    with_topic(Durability::Fsync, |fixture| {
+        let producer = fixture.producer(ProducerConfig::new());
+        let send_and_wait = |write_time| {
+            let acks = Vec::from_iter((0..4).map(|partition| producer.send(record().partition(partition)).unwrap()));
+            let held = fixture.disk.hold_writes();
+            thread::scope(|scope| {
+                scope.spawn(|| acks.into_iter().for_each(|ack| _ = ack.wait().unwrap()));
+                thread::sleep(write_time);
+                drop(held);
+            });
+        };
+        (0..5).for_each(|_| send_and_wait(Duration::ZERO));
+        let flushes = fixture.flush_count();
+        (0..5).for_each(|_| send_and_wait(2 * MS));
+        assert_eq!(fixture.flush_count(), flushes);
+    });
+}
