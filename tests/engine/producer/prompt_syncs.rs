@@ -284,6 +284,7 @@ fn waiter_counts_for_all_its_partitions_although_their_writes_take_long() {
             });
         };
         (0..5).for_each(|_| send_and_wait(Duration::ZERO));
+        thread::sleep(20 * MS); // the delayed syncs of the first rounds end
         let flushes = fixture.flush_count();
         (0..5).for_each(|_| send_and_wait(2 * MS));
         assert_eq!(fixture.flush_count(), flushes);
