@@ -47,7 +47,7 @@ fn main() {
         let rounds: Vec<_> = (0..size(5, 1)).map(round).collect();
         let cell = |column: usize| {
             let of_variant = |variant: usize| median(rounds.iter().map(|round| round[variant][column]));
-            [0, 1, 2].map(|variant| format!("{:.1}", of_variant(variant))).join(" / ")
+            [0, 1, 2].map(|variant| format!("{:.2}", of_variant(variant))).join(" / ")
         };
         println!("| {records_per_second} | {partitions} | {value_len} | {} |", [0, 1, 2].map(cell).join(" | "));
     }

@@ -199,7 +199,7 @@ impl ClusterAdmin {
 
     /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
     pub(super) fn metadata(&self, topic: Option<&str>) -> Result<Metadata> {
-        // librdkafka closes a connection whose request has timed out, so the next attempt goes to another broker.
+        // librdkafka closes a connection that is silent for `socket.timeout.ms`. An attempt after that goes to another broker.
         let found = self.admin.read(|attempt| self.consumer.fetch_metadata(topic, attempt.timeout));
         let found = found.map_err(|error| self.classify_error("connect", &error))?;
         *self.consumer.context().connection_error.lock() = None;

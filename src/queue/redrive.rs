@@ -135,7 +135,7 @@ impl<'a> DeadLetterRedrive<'a> {
         let record = record.filter(|record| dead.may_match_original_timestamp(record.timestamp()));
         let Some(record) = record else { return Ok(None) };
         let mut original = to_consumed_record(records.partition(), &record);
-        nest_letter_headers(&mut original.headers, dead.origin.partition(), dead.offset);
+        nest_letter_headers(&mut original.headers, Some((dead.origin.partition(), dead.offset)));
         Ok(Some(original))
     }
 }

@@ -56,6 +56,8 @@ pub(crate) mod wire;
 
 pub use ack::ShareAck;
 pub(crate) use dead_letters::handled::LetterHandling;
+#[cfg(feature = "kafka")]
+pub(crate) use dead_letters::nested::remove_letter_headers;
 pub(crate) use dead_letters::nested::{
     INNER_PREFIX as INNER_LETTER_PREFIX, nest_letter_headers, restore_letter_headers,
 };

@@ -228,7 +228,9 @@ impl Cluster {
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
         crate::kafka::admin::check_addresses(&properties)?;
-        let admin = ClusterAdmin::connect(&properties)?;
+        // Its requests are small, and one call must outlast a broker that has fallen silent. A later property overrides this one.
+        let admin_defaults = [("socket.timeout.ms".to_owned(), "5000".to_owned())];
+        let admin = ClusterAdmin::connect(&[&admin_defaults[..], &properties].concat())?;
         admin.topics()?;
         Ok(Cluster(Arc::new(ClusterConnection {
             properties,

@@ -46,9 +46,11 @@ struct MirrorPosition {
 }
 
 impl MirrorPosition {
-    fn commit_metadata(&self) -> &str {
-        let of_withheld = self.withheld.as_ref().map_or("", |withheld| &withheld.metadata);
-        if self.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA } else { of_withheld }
+    fn commit_metadata(&self) -> String {
+        if self.is_offset_guessed {
+            return GUESSED_OFFSET_COMMIT_METADATA.to_owned();
+        }
+        self.withheld.as_ref().map(WithheldRecords::to_metadata).unwrap_or_default()
     }
 }
 
@@ -129,7 +131,7 @@ impl ReplicationBacklog {
             let is_unchanged = former.is_some_and(|former| {
                 !former.is_offset_guessed
                     && former.offset == part.replicated_end_offset
-                    && former.withheld.is_some() == part.withheld.is_some()
+                    && former.withheld == part.withheld
             });
             if !is_unchanged {
                 self.last_committed_at = None;
@@ -169,8 +171,9 @@ impl ReplicationBacklog {
         }
         let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
         let pattern_key = TopicPartition::new(PSEUDO_TOPIC_FOR_STORED_PATTERN, 0);
-        let positions = self.positions.iter().map(|(name, position)| {
-            (name, Some(position.partition.topic_id()), position.offset, position.commit_metadata())
+        let metadata = Vec::from_iter(self.positions.values().map(MirrorPosition::commit_metadata));
+        let positions = self.positions.iter().zip(&metadata).map(|((name, position), metadata)| {
+            (name, Some(position.partition.topic_id()), position.offset, metadata.as_str())
         });
         let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
         match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {

@@ -80,7 +80,7 @@ impl ExpiringRecords {
     }
 
     /// Returns whether an uncommitted record was [added](Self::add).
-    pub(super) fn contains(&self, partition: &Partition, offset: Offset) -> bool {
+    fn contains(&self, partition: &Partition, offset: Offset) -> bool {
         self.handled.get(&key_of(partition)).is_some_and(|offsets| offsets.contains(&offset))
     }
 

@@ -4,10 +4,11 @@ use std::collections::{HashMap, HashSet};
 
 use super::config::MirrorConfig;
 use crate::broker::Engine;
-use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::{origin_headers, to_consumed_record};
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::share::get_or_create_dead_letter_topic;
+use crate::sync::Arc;
 use crate::topic::{Patience, PendingWrite, Refusal, SpaceRequest, WriteKind};
 use crate::types::{Durability, Offset, TopicPartition};
 
@@ -118,12 +119,7 @@ pub(super) fn append_dead_letter(
     reason: &str,
 ) -> Result<PendingWrite> {
     let topic = format!("dlq.{DEAD_LETTER_GROUP}");
-    if engine.topics.find(&topic)?.is_none() {
-        match engine.topics.create(&topic, 1, TopicConfig::new().retention(None).max_message_bytes(i32::MAX as usize)) {
-            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-            created => drop(created?),
-        }
-    }
+    let letters = Arc::clone(get_or_create_dead_letter_topic(&engine.topics, &topic)?.partition(0)?);
     let copy = to_consumed_record(partition, record);
     let origin = origin_headers(&copy, DEAD_LETTER_GROUP, attempts.into(), reason);
     let headers = copy.headers.iter().chain(&origin).map(|(name, value)| (name.as_str(), value.as_deref()));
@@ -133,7 +129,6 @@ pub(super) fn append_dead_letter(
         Error::new(ErrorKind::InvalidRecord { reason: "the record is too large for a dead letter" })
             .caused_by(malformed)
     })?;
-    let letters = engine.topics.partition(&TopicPartition::new(topic.as_str(), 0))?;
     let (size, limit) = (batch.len(), letters.log()?.config().get_max_message_bytes());
     if limit < size {
         return Err(Error::record_too_large(size, limit).in_partition(letters.name()));

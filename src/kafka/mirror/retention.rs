@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::backlog::pattern_of;
 use super::config::MirrorConfig;
 use super::source::MirrorSource;
-use super::withheld::WithheldRecords;
 use crate::broker::Engine;
 use crate::error::Result;
 use crate::group::SHARE_PROTOCOL_TYPE;
@@ -35,8 +34,8 @@ pub(super) fn delete_replicated_records(
         let topic = engine.topics.get(name.topic())?;
         let policy = topic.config().get_cleanup_policy();
         let start = part.partition.log_start()?;
-        let deletable_end =
-            part.withheld.as_ref().map_or(part.replicated_end_offset, |withheld| withheld.offsets.start);
+        let withheld_start = part.withheld.as_ref().map_or(Offset::MAX, |withheld| withheld.offsets.start);
+        let deletable_end = part.replicated_end_offset.min(withheld_start);
         let mut before = deletable_end;
         if !policy.deletes() || !part.are_limits_current || before <= start {
             continue;
@@ -82,9 +81,7 @@ fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashM
         }
         let committed = |offset: crate::group::GroupOffset| {
             let position = offset.committed.as_ref().map_or(0, |position| position.offset());
-            let withheld =
-                offset.committed.as_ref().and_then(|position| WithheldRecords::from_metadata(position.metadata()));
-            (offset.partition, withheld.map_or(position, |withheld| withheld.offsets.start.min(position)))
+            (offset.partition, position)
         };
         groups.push((
             group.listing.group,

@@ -15,6 +15,7 @@ use super::rejected::{RejectionTracker, append_dead_letter};
 use super::retention;
 use super::session::OutboundSession;
 use super::source::{MAX_FETCH_WAIT, MirrorSource, SourcePartition};
+use super::withheld::WithheldRecords;
 use crate::broker::{Broker, Engine, MirrorMetrics};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::{
@@ -98,7 +99,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 ///
 /// Records keep their timestamps, so the `retention.ms` of a target can delete an old record before any consumer has read it. A record is
 /// *expiring* if it arrives with at most an hour left, and at most a tenth of that retention. The mirror still replicates it, counts it in
-/// [`MirrorStats::expiring_on_target`], and logs a warning, at most every 10 minutes. Before it deletes the original, it copies that to the
+/// [`MirrorStats::expiring_on_target`], and logs a warning, at most every 10 minutes. Before this run or a later one deletes the original, it copies that to the
 /// local topic `dlq.mirror`. A redrive sends the copy again with a new timestamp, and a discard frees its space. If such copies fill the store,
 /// the partition is blocked until you do either, and `Mirror::stats` reports `StoreFull`.
 ///
@@ -453,6 +454,12 @@ impl Mirror {
         self.measure_backlog();
         let should_continue = |_| self.should_continue();
         let targets = self.target_topics(&config).map_err(ClusterFailure::Permanent)?;
+        if targets.is_empty() && mode == RunMode::Continuous {
+            // Wait for a topic, because that of the checkpoints takes its replication from the targets.
+            self.update_stats(|stats| stats.failure = self.config.check_topics_readable(&self.engine).err());
+            self.sleep(MAX_FETCH_WAIT);
+            return Err(ClusterFailure::Rejected(Vec::new()));
+        }
         let (mut session, checkpoints) =
             OutboundSession::open(&self.config, &self.id, &targets, rejections.max_batch_bytes, should_continue)?;
         self.warn_once(session.replication_warning.take());
@@ -551,6 +558,10 @@ impl Mirror {
             self.refresh_target_limits(session, source);
         }
         self.warn_of_targets_that_keep_less(source);
+        self.commit_positions(source);
+    }
+
+    fn commit_positions(&self, source: &MirrorSource) {
         let mut backlog = self.backlog.lock();
         backlog.update_positions(source);
         backlog.commit(&self.engine, &self.config);
@@ -598,34 +609,34 @@ impl Mirror {
         }
     }
 
-    /// Copies the records that release 0.1.7 has withheld to the dead-letter topic. A partition is blocked while that fails.
-    fn copy_withheld_records(&self, source: &mut MirrorSource) {
-        let mut failed = Vec::new();
-        for (name, part) in &mut source.partitions {
+    /// Copies the [withheld](super::withheld) records that are too old for their targets. Returns the first error.
+    fn copy_withheld_records(&self, source: &mut MirrorSource) -> Result<()> {
+        let (mut expiring, mut outcome) = (self.expiring.lock(), Ok(()));
+        for part in
+            source.partitions.values_mut().filter(|part| part.are_limits_current && self.deletes_records_of(part))
+        {
             let Some(withheld) = &mut part.withheld else { continue };
-            let mut expiring = self.expiring.lock();
-            failed.extend(
-                withheld.copy(&self.engine, &part.partition, &mut expiring).err().map(|error| (name.clone(), error)),
-            );
+            withheld.offsets.end = withheld.offsets.end.min(part.replicated_end_offset); // the rest will be sent again
+            outcome = outcome.and(withheld.copy(&self.engine, &part.partition, part.limits, &mut expiring));
             expiring.forget_below(&part.partition, withheld.offsets.start);
             part.withheld.take_if(|withheld| withheld.offsets.is_empty());
         }
-        for (name, error) in failed {
-            source.block_partition(&name, error);
-        }
-        self.update_stats_from_source(source);
+        outcome
     }
 
     fn delete_replicated_records(&self, source: &mut MirrorSource) -> Result<()> {
-        if self.manages_retention() {
-            if source.partitions.values().any(|part| part.withheld.is_some()) {
-                self.copy_withheld_records(source);
-            }
-            let blocking_groups =
-                retention::delete_replicated_records(&self.engine, source, self.backlog.lock().group())?;
-            self.update_stats(|stats| stats.held_by = blocking_groups);
+        if !self.manages_retention() {
+            return Ok(());
         }
-        Ok(())
+        let mut copied = Ok(());
+        if source.partitions.values().any(|part| part.withheld.is_some()) {
+            copied = self.copy_withheld_records(source);
+            self.update_stats_from_source(source);
+            self.commit_positions(source);
+        }
+        let blocking_groups = retention::delete_replicated_records(&self.engine, source, self.backlog.lock().group())?;
+        self.update_stats(|stats| stats.held_by = blocking_groups);
+        copied
     }
 
     /// Runs the periodic tasks between two transactions: picks up new topics, deletes replicated records, and retries
@@ -779,6 +790,9 @@ impl Mirror {
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
             self.expiring.lock().sync_copies().map_err(ClusterFailure::Transient)?;
+            if transaction.has_withheld_records {
+                self.commit_positions(source);
+            }
             let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
             session.commit(&checkpoints, |connection_error| {
                 if next_maintenance <= self.now() {
@@ -828,7 +842,7 @@ impl Mirror {
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut remaining_records) =
             (fetched.batches(true), transaction.remaining_record_allowance(rejections, name));
-        let (mut is_full, now) = (false, self.engine.clock.now());
+        let (mut is_full, mut withheld, now) = (false, part.withheld.clone(), self.engine.clock.now());
         while !is_full && blocked.is_none() {
             let records = match batches.next_batch() {
                 Ok(Some(records)) => records,
@@ -848,7 +862,7 @@ impl Mirror {
                     break;
                 }
                 match self
-                    .keep_if_expiring(part, &record, now)
+                    .keep_if_expiring(part, &record, now, &mut withheld)
                     .and_then(|()| self.dead_letter_if_exhausted(rejections, part, &record))
                 {
                     Ok(true) => {}
@@ -866,6 +880,9 @@ impl Mirror {
             }
             last = sent.as_ref().map(RecordFingerprint::of).or(last);
         }
+        if let Some(part) = source.partitions.get_mut(name).filter(|part| part.withheld != withheld) {
+            (part.withheld, transaction.has_withheld_records) = (withheld, true);
+        }
         source.mark_sent(name, next, last);
         if let Some(error) = blocked {
             source.block_partition(name, error);
@@ -873,17 +890,25 @@ impl Mirror {
         Ok(())
     }
 
-    /// Reports a record that is too old for its target, and copies it if the mirror is going to delete it. A migration compares the
-    /// settings of the topics instead.
-    fn keep_if_expiring(&self, part: &SourcePartition, record: &Record<'_>, now: Timestamp) -> Result<()> {
-        match part.limits.retention_that_endangers(record.timestamp(), now).filter(|_| !self.config.groups) {
-            Some(retention) => self.expiring.lock().add(
-                &self.engine,
-                &part.partition,
-                record,
-                retention,
-                self.deletes_records_of(part),
-            ),
+    /// Reports a record that is too old for its target, and copies it if this run is going to delete it. A record that a later run
+    /// must check joins `withheld`. A migration compares the settings of the topics instead.
+    fn keep_if_expiring(
+        &self,
+        part: &SourcePartition,
+        record: &Record<'_>,
+        now: Timestamp,
+        withheld: &mut Option<WithheldRecords>,
+    ) -> Result<()> {
+        let retention = part.limits.retention_that_endangers(record.timestamp(), now);
+        if self.config.groups || retention.is_none() && part.are_limits_current {
+            return Ok(());
+        }
+        let must_copy = part.are_limits_current && self.deletes_records_of(part);
+        if !must_copy {
+            WithheldRecords::add(withheld, record.offset(), retention);
+        }
+        match retention.filter(|_| part.are_limits_current) {
+            Some(retention) => self.expiring.lock().add(&self.engine, &part.partition, record, retention, must_copy),
             None => Ok(()),
         }
     }
@@ -906,12 +931,8 @@ impl Mirror {
             return Ok(false);
         };
         if !rejections.is_dead_lettered(name, record.offset()) {
-            let has_copy =
-                self.deletes_records_of(part) && self.expiring.lock().contains(&part.partition, record.offset());
-            if !has_copy {
-                // The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
-                append_dead_letter(&self.engine, WriteKind::Move, name, record, attempts, reason)?.wait()?;
-            }
+            // The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
+            append_dead_letter(&self.engine, WriteKind::Move, name, record, attempts, reason)?.wait()?;
             rejections.mark_dead_lettered(name, record.offset());
             self.update_stats(|stats| stats.put_aside += 1);
         }
@@ -931,6 +952,7 @@ struct MirrorTransaction {
     /// The source partition and offset of each record, in the order of sending.
     sent: Vec<(TopicPartition, Offset)>,
     bytes: usize,
+    has_withheld_records: bool,
 }
 
 impl MirrorTransaction {

@@ -87,7 +87,7 @@ impl ClusterQueue {
             let (id, mut record) = if dead.contains_original_record() {
                 (dead.job_id(), dead.letter)
             } else if let Some(mut job) = self.read_original(&mut reader, &dead)? {
-                nest_letter_headers(&mut job.record.headers, dead.origin.partition(), dead.offset);
+                nest_letter_headers(&mut job.record.headers, None);
                 (Some(job.id), job.record)
             } else {
                 return Ok(None);

@@ -163,10 +163,12 @@ impl Import {
         }
         let (queue, count) = (&self.queue().topics.jobs, job.deliveries.unwrap_or_default().total);
         let letter = if is_whole {
+            let mut job = job.clone();
+            crate::share::remove_letter_headers(&mut job.record.headers); // the record can be the source's letter itself
             job.dead_letter(queue, &self.letters, count, reason)
         } else {
             // A redrive must not take the record that has this offset on the cluster for the job.
-            let nowhere = ConsumedRecord { offset: -1, ..job.record.clone() };
+            let nowhere = ConsumedRecord { offset: -1, headers: Vec::new(), ..job.record.clone() };
             dead_letter_without_job(&nowhere, Some(job.id), queue, &self.letters, count, reason)
         };
         // A retention would delete an old letter on arrival.

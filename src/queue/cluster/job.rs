@@ -221,7 +221,7 @@ pub(super) fn dead_letter_of(
 ) -> OwnedRecord {
     let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
     let reason = crate::share::shorten_failure_reason(reason, REASON_BYTES_MAX);
-    nest_letter_headers(&mut letter.headers, record.partition.partition(), record.offset);
+    nest_letter_headers(&mut letter.headers, None);
     letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX) || name.starts_with(INNER_LETTER_PREFIX));
     letter.headers.extend(origin_headers(record, queue, deliveries.into(), &reason));
     letter

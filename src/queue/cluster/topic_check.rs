@@ -22,7 +22,7 @@ pub(super) struct QueueTopicsInfo {
     pub(super) tags: [u64; 3],
     pub(super) job_partitions: i32,
     pub(super) retry_partitions: i32,
-    /// `None` if the dead-letter topic is missing. It is created again for the next letter.
+    /// `None` if the dead-letter topic is missing or unavailable. Only the next letter needs it.
     pub(super) letters: Option<LetterTopic>,
 }
 
@@ -37,7 +37,10 @@ impl QueueTopicsInfo {
             tags: [jobs.tag, retry.tag, state.tag],
             job_partitions: jobs.partitions,
             retry_partitions: retry.partitions,
-            letters: none_if_unknown(LetterTopic::read(queue, dead_letter_topic))?,
+            letters: match LetterTopic::read(queue, dead_letter_topic) {
+                Err(error) if error.is_retriable() => None,
+                read => none_if_unknown(read)?,
+            },
         }))
     }
 }
@@ -67,7 +70,8 @@ impl TopicCheck {
         Ok(())
     }
 
-    /// Returns a description that has arrived, without waiting, and starts the next one when that is due.
+    /// Returns a description that has arrived, without waiting, and starts the next one when that is due. A transient error is only
+    /// logged, because the jobs can continue with the last description.
     pub(super) fn poll(&mut self) -> Option<Description> {
         let Some(running) = &self.running else {
             let is_due = self.next_start <= SystemClock.instant();
@@ -75,7 +79,13 @@ impl TopicCheck {
         };
         let description = running.try_get()?;
         (self.running, self.next_start) = (None, SystemClock.instant() + INTERVAL);
-        Some(description)
+        match description {
+            Err(error) if error.is_retriable() => {
+                tracing::debug!(queue = &*self.queue.topics.jobs, "could not describe the queue's topics: {error}");
+                None
+            }
+            description => Some(description),
+        }
     }
 
     fn start(&mut self) -> Result<&OneShot<Description>> {

@@ -30,13 +30,22 @@ fn replace_prefix(headers: &mut OwnedHeaders, old: &str, new: &str) {
     }
 }
 
-/// Turns the headers of the dead letter at the given position into inner ones. Those of any other record stay as they are.
-pub(crate) fn nest_letter_headers(headers: &mut OwnedHeaders, partition: i32, offset: Offset) {
+/// Turns the headers of a dead letter into inner ones. Those of any other record stay as they are.
+///
+/// `position` is the letter's partition number and offset, if it is stored in this directory.
+pub(crate) fn nest_letter_headers(headers: &mut OwnedHeaders, position: Option<(i32, Offset)>) {
     if is_letter(headers) {
         headers.retain(|(name, _)| !name.starts_with(INNER_PREFIX));
         replace_prefix(headers, OUTER_PREFIX, INNER_PREFIX);
-        headers.push((POSITION_HEADER.to_owned(), Some(format!("{partition}:{offset}").into_bytes())));
+        let text = position.map(|(partition, offset)| format!("{partition}:{offset}"));
+        headers.extend(text.map(|text| (POSITION_HEADER.to_owned(), Some(text.into_bytes()))));
     }
+}
+
+/// Removes the headers that make a record a dead letter, and a position that has no meaning in another store.
+#[cfg(feature = "kafka")]
+pub(crate) fn remove_letter_headers(headers: &mut OwnedHeaders) {
+    headers.retain(|(name, _)| !name.starts_with(OUTER_PREFIX) && name != POSITION_HEADER);
 }
 
 /// Gives a copy the headers of its old letter. Those of any other record stay as they are.

@@ -354,7 +354,7 @@ impl SharePartition {
         let copied_headers = copied.into_iter().flat_map(Record::headers);
         let mut copied_headers: Vec<_> =
             copied_headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect();
-        nest_letter_headers(&mut copied_headers, name.partition(), failed.offset);
+        nest_letter_headers(&mut copied_headers, Some((name.partition(), failed.offset)));
         let copied_headers = copied_headers.iter().filter(|(name, _)| {
             name != EMPTY_ORIGINAL_RECORD_HEADER && !dlq_headers.iter().any(|(dlq_headers, _)| dlq_headers == name)
         });

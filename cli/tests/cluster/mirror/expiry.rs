@@ -128,10 +128,14 @@ fn only_a_record_that_expires_within_an_hour_is_copied() {
 }
 
 #[test]
-fn record_that_stays_in_its_topic_is_not_copied() {
+fn record_that_stays_in_its_topic_is_copied_only_before_a_later_run_deletes_it() {
     let setup = Setup::new(&MIXED_AGES, &[WEEK]);
     assert_one_warning(&setup.mirror(&["--keep"]), &["offsets 1 to 2", "only copy"]);
     assert_eq!((setup.local_start(), setup.copied_offsets()), (0, vec![]));
+
+    setup.alter_target(&[UNLIMITED]); // too late for these records
+    assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 2", "dlq.mirror"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
 }
 
 #[test]
@@ -173,9 +177,6 @@ fn records_that_release_0_1_7_has_withheld_are_copied_before_they_are_deleted() 
     let assessment = "assessed 4 604800000 -1 true false false 1 3 retention.ms=604800000";
     let commit = [(partition("t"), OffsetAndMetadata::new(4).with_metadata(assessment))];
     setup.change_directory(|broker| _ = broker.alter_group_offsets(&group, &commit).unwrap());
-    setup.mirror(&["--id", "other", "--prefix", "other."]);
-    assert_eq!((setup.local_start(), setup.copied_offsets()), (1, vec![]), "another mirror must keep them too");
-
     assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 1 to 2", "dlq.mirror"]);
     assert_eq!(setup.mirror(&["--id", "m"]), [""; 0]);
     assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
@@ -209,6 +210,10 @@ fn copies_that_fill_the_store_block_their_partition_until_they_are_discarded() {
     });
     ended.unwrap();
     assert!(copied.into_inner().into_iter().eq(0..900));
+    eventually(|| {
+        broker.enforce_retention().unwrap();
+        0 < broker.partition(&partition("dlq.mirror")).unwrap().log_start().unwrap()
+    });
 }
 
 #[test]

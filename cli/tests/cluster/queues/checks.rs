@@ -31,6 +31,7 @@ pub(super) const CHECKS: &[Check<dyn Store>] = &[
     ("committed", aborted_jobs_do_not_run_with_read_committed),
     ("backlog", backlog_counts_retries_but_not_scheduled_jobs),
     ("redrive", dead_letters_are_listed_until_redriven_or_discarded),
+    ("nested", letter_keeps_its_job_and_reason_when_it_is_redriven_to_its_worker),
     ("large", job_at_the_size_limit_is_retried_and_redriven),
     ("recreated", queue_that_is_created_again_starts_empty),
     ("__share_group_state", internal_topic_cannot_be_a_queue),
@@ -305,6 +306,21 @@ fn dead_letters_are_listed_until_redriven_or_discarded(store: &dyn Store, name: 
     let error = store.redrive(name, &|_| true, Some("absent")).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
     assert_eq!(listed(), "ac");
+}
+
+fn letter_keeps_its_job_and_reason_when_it_is_redriven_to_its_worker(store: &dyn Store, name: &str) {
+    let queue = store.queue(name).unwrap();
+    let id = queue.job("order").push().wait().unwrap().id;
+    queue.work_until_empty(1, |_| End::Reject("sold out".to_owned())).unwrap();
+    let letters = store.queue(&format!("dlq.{name}")).unwrap();
+    for _ in 0..3 {
+        let job = take(&letters);
+        let letter = job.dead_letter().unwrap();
+        assert_eq!((letter.job_id(), &*letter.message, job.value()), (Some(id), "sold out", &b"order"[..]));
+        job.reject("the bank is down").wait().unwrap();
+        wait_until("the letter of the letter", || store.redrive(letters.name(), &|_| true, None).unwrap().sent == 1);
+    }
+    assert_eq!(store.dead_letters(name).unwrap().len(), 1);
 }
 
 fn job_at_the_size_limit_is_retried_and_redriven(store: &dyn Store, name: &str) {

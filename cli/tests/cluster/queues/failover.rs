@@ -1,8 +1,8 @@
-//! Each of three Kafka brokers is killed in turn, while a queue with retries and delays, and a mirror, are running. The cluster has
-//! Kafka's default of one replica, and only the application's two topics are created with three. It takes about two minutes:
+//! Each of three Kafka brokers fails in turn, while a queue with retries and delays, and a mirror, are running. The cluster has
+//! Kafka's default of one replica, and only the application's two topics are created with three. Each test takes about two minutes:
 //!
 //! ```text
-//! cargo test -p thalweg-cli --test cluster queues::failover -- --ignored --nocapture
+//! cargo test -p thalweg-cli --test cluster queues::failover -- --ignored --nocapture --test-threads 1
 //! ```
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::kafka::{Cluster, Mirror, MirrorConfig};
+use thalweg::kafka::{Cluster, ClusterConfig, Mirror, MirrorConfig};
 use thalweg::queue::{Delivery, End, Queue, QueueConfig};
 use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig};
 
@@ -19,7 +19,6 @@ use super::outages::{is_any_logged, is_logged};
 use super::wait_until;
 use crate::kafka::Kafka;
 
-const RESUME_TIME_MAX: Duration = Duration::from_secs(30);
 const PARTITIONS: i32 = 3;
 const REPLICATED: &[(&str, &str)] = &[("retention.ms", "-1"), ("min.insync.replicas", "2")];
 
@@ -94,19 +93,39 @@ fn wait_for_all_replicas(kafka: &Kafka) {
 
 #[test]
 #[ignore = "takes two minutes"]
-fn queue_and_mirror_outlive_each_broker() {
+fn queue_and_mirror_outlive_each_broker_that_is_killed() {
+    check_failover(Duration::from_secs(30), &[], Kafka::kill, |broker| assert!(broker.start_process()));
+}
+
+/// A stopped process stands for a machine without power, which closes no connection. Each client must first notice that by a timeout.
+#[test]
+#[ignore = "takes two minutes"]
+fn queue_and_mirror_outlive_each_broker_that_falls_silent() {
+    check_failover(
+        Duration::from_secs(60),
+        &[("socket.timeout.ms", "5000")],
+        |broker| broker.signal("STOP"),
+        |broker| broker.signal("CONT"),
+    );
+}
+
+fn check_failover(resume_time_max: Duration, properties: &[(&str, &str)], fail: fn(&Kafka), revive: fn(&Kafka)) {
     let Some(brokers) = Kafka::start_cluster_with(3, &[]) else { return };
     let address = Vec::from_iter(brokers.iter().map(Kafka::address)).join(",");
     ["jobs", "events"].into_iter().for_each(|topic| brokers[0].create_replicated(topic, PARTITIONS, 3, REPLICATED));
     wait_for_all_replicas(&brokers[0]);
     is_logged("", ""); // starts the log
 
-    let (cluster, dir) = (Cluster::connect(&address).unwrap(), tempfile::tempdir().unwrap());
+    let config =
+        properties.iter().fold(ClusterConfig::new(&address), |config, (key, value)| config.property(*key, *value));
+    let mirror_config =
+        properties.iter().fold(MirrorConfig::new(&address), |config, (key, value)| config.property(*key, *value));
+    let (cluster, dir) = (Cluster::connect(config).unwrap(), tempfile::tempdir().unwrap());
     let local = Broker::open(dir.path()).unwrap();
     local.create_topic("events", PARTITIONS, TopicConfig::new()).unwrap();
     let load = Load {
         queue: cluster.queue_with("jobs", QueueConfig::new().max_attempts(20)).unwrap(),
-        mirror: local.mirror(MirrorConfig::new(&address)).unwrap(),
+        mirror: local.mirror(mirror_config).unwrap(),
         sent: Mutex::default(),
         done: Mutex::default(),
         is_stopped: AtomicBool::new(false),
@@ -121,16 +140,16 @@ fn queue_and_mirror_outlive_each_broker() {
             load.catch_up();
             wait_for_all_replicas(broker);
             let killed = Instant::now();
-            broker.kill();
+            fail(broker);
             thread::sleep(Duration::from_secs(2)); // so that each kind of job, and each partition, gets new work
             let [of_queue, of_mirror] = load.catch_up().map(|time| time - killed);
             load.queue.len().unwrap();
             assert!(cluster.dead_letters("jobs").unwrap().is_empty());
             let of_calls = killed.elapsed();
             println!(
-                "after a kill, the queue took {of_queue:.1?}, the mirror {of_mirror:.1?}, and the calls {of_calls:.1?}"
+                "after a failure, the queue took {of_queue:.1?}, the mirror {of_mirror:.1?}, and the calls {of_calls:.1?}"
             );
-            assert!(broker.start_process());
+            revive(broker);
             of_calls
         }));
         load.is_stopped.store(true, Ordering::Relaxed);
@@ -138,7 +157,7 @@ fn queue_and_mirror_outlive_each_broker() {
         load.catch_up();
         delays
     });
-    assert!(delays.iter().all(|delay| *delay < RESUME_TIME_MAX), "{delays:?}");
+    assert!(delays.iter().all(|delay| *delay < resume_time_max), "{delays:?}");
     let count = *load.sent.lock().unwrap();
     for partition in 0..PARTITIONS {
         let values = brokers[0].records("events", partition).into_iter().map(|record| record.value.unwrap());
@@ -146,7 +165,7 @@ fn queue_and_mirror_outlive_each_broker() {
             (partition as usize..count).step_by(PARTITIONS as usize).map(|number| number.to_string().into_bytes());
         assert!(values.eq(expected), "partition {partition} must have each record once, in order");
     }
-    assert!(!is_any_logged("replication factor"));
+    assert!(!is_any_logged("but it serves topic jobs") && !is_any_logged("but it serves topic events"));
 
     brokers[0].create_replicated("older", 1, 3, REPLICATED);
     brokers[0].create("dlq.older", 1, &[("retention.ms", "-1")]);

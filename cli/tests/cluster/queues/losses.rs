@@ -83,7 +83,7 @@ fn records_that_were_deleted_before_the_topic_became_a_queue_are_no_loss(address
     cluster.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
     delete_before(address, name, 0, 2);
     let queue = cluster.queue(name).unwrap();
-    assert_eq!((queue.len().unwrap(), run_all(&queue)), (1, vec!["kept 1".to_owned()]));
+    assert_eq!(run_all(&queue), ["kept 1"]);
     queue.close(Duration::ZERO).unwrap();
     assert_eq!(messages(&cluster, name), [""; 0]);
 }

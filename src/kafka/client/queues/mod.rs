@@ -53,7 +53,9 @@ impl Cluster {
         self.connection().check_open()?;
         let settings = ClusterQueueSettings::new(name, config)?;
         let admin = &self.connection().admin;
-        admin.ensure_topic(name, 1, &settings.topic, None)?;
+        let served = name.strip_prefix("dlq.").filter(|queue| !queue.is_empty());
+        let replication = served.map(|queue| Replication::of_topic(admin, queue)).transpose()?.flatten();
+        admin.ensure_topic(name, 1, &settings.topic, replication.as_ref())?;
         let topic = admin.topic_config(name)?;
         self.check_queue_topic(name, QueueTopicRole::Jobs, &topic, topic.get_max_message_bytes())?;
         let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
