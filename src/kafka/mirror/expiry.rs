@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::rejected::append_dead_letter;
 use crate::broker::Engine;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::record::Record;
 use crate::topic::{Partition, PendingWrite, WriteKind};
 use crate::types::{Offset, TopicPartition};
@@ -44,6 +44,14 @@ fn key_of(partition: &Partition) -> (Uuid, i32) {
     (partition.topic_id(), partition.name().partition())
 }
 
+fn advise_on_space(error: Error) -> Error {
+    error.caused_by_boxed(
+        "the mirror has no room in dlq.mirror for the copy of a record that is too old for its target; raise the target's \
+         retention.ms, or redrive or discard the dead letters of `mirror`"
+            .into(),
+    )
+}
+
 impl ExpiringRecords {
     /// Notes a record that a target with this `retention` endangers. With `must_copy`, it is also copied to the dead-letter topic.
     ///
@@ -63,12 +71,11 @@ impl ExpiringRecords {
             return Ok(());
         }
         if must_copy {
-            let reason = format!(
-                "it is too old for retention.ms={} of its topic on the cluster, which may not have kept it",
-                retention.as_millis()
-            );
+            let name = partition.name();
+            let reason = format!("too old for retention.ms={} of the target of {name}", retention.as_millis());
+            let appended = append_dead_letter(engine, WriteKind::DeadLetter, name, record, 1, &reason);
             self.unsynced =
-                Some(append_dead_letter(engine, WriteKind::DeadLetter, partition.name(), record, 1, &reason)?);
+                Some(appended.map_err(|error| if error.is_lack_of_space() { advise_on_space(error) } else { error })?);
         }
         self.handled.entry(key_of(partition)).or_default().insert(offset);
         self.uncounted += 1;

@@ -259,3 +259,17 @@ fn scattered_dead_letters_share_their_syncs() {
     };
     assert_eq!(syncs_if_every(2), syncs_if_every(1));
 }
+
+#[test]
+fn close_writes_the_letters_of_jobs_that_were_just_rejected() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    queue.push_all(["a", "b"]).unwrap().wait().unwrap();
+    while let Some(job) = queue.take(Duration::ZERO).unwrap() {
+        job.reject("no").wait().unwrap();
+    }
+    drop(queue);
+    broker.close().unwrap();
+    assert_eq!(offsets(&world.open()), [0, 1]);
+}

@@ -201,7 +201,7 @@ fn copies_that_fill_the_store_block_their_partition_until_they_are_discarded() {
     let mirror = broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers())).unwrap();
     let copied = RefCell::new(BTreeSet::new());
     let ended = with_running_mirror(&mirror, |_| {
-        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("store is full")));
+        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("no room in dlq.mirror")));
         eventually(|| {
             let is_finished = broker.partition(&partition("t")).unwrap().log_start().unwrap() == 900;
             broker.discard("mirror", |letter| copied.borrow_mut().insert(letter.offset)).unwrap();
