@@ -94,7 +94,7 @@ impl TopicCheck {
         let slot = Arc::clone(&result);
         self.queue
             .transport
-            .spawn(Box::new(move || _ = slot.complete(QueueTopicsInfo::read(&queue, letters.as_deref()))))?;
+            .spawn(Box::new(move || slot.complete(QueueTopicsInfo::read(&queue, letters.as_deref()))))?;
         Ok(self.running.insert(result))
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn restore_letter_headers(headers: &mut OwnedHeaders) {
     }
 }
 
-/// What a record is to those who handle dead letters.
+/// The role of a record in a dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::share) enum LetterKind {
     Letter,

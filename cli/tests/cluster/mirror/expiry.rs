@@ -176,7 +176,7 @@ fn records_that_release_0_1_7_has_withheld_are_copied_before_they_are_deleted() 
     let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
     let assessment = "assessed 4 604800000 -1 true false false 1 3 retention.ms=604800000";
     let commit = [(partition("t"), OffsetAndMetadata::new(4).with_metadata(assessment))];
-    setup.change_directory(|broker| _ = broker.alter_group_offsets(&group, &commit).unwrap());
+    setup.change_directory(|broker| broker.alter_group_offsets(&group, &commit).unwrap());
     assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 1 to 2", "dlq.mirror"]);
     assert_eq!(setup.mirror(&["--id", "m"]), [""; 0]);
     assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
