@@ -161,13 +161,25 @@ impl ReplicationBacklog {
         }
     }
 
-    /// Commits the mirror's positions and its topic pattern to its local group. The pattern keeps other mirrors from
-    /// deleting records of matching topics that this mirror has not seen yet. A failure is only logged, because on a
-    /// full disk the mirror must keep running to free space.
+    /// Like [`try_commit`](Self::try_commit), but only logs a failure, because on a full disk the mirror must keep running to
+    /// free space.
     pub(super) fn commit(&mut self, engine: &Engine, config: &MirrorConfig) {
+        if let Err(error) = self.try_commit(engine, config)
+            && engine.check_open().is_ok()
+        {
+            tracing::warn!(
+                "could not commit the mirror's positions to its local group, so other mirrors may delete \
+                 records that this mirror still needs: {error}"
+            );
+        }
+    }
+
+    /// Durably commits the mirror's positions and its topic pattern to its local group. The pattern keeps other mirrors from
+    /// deleting records of matching topics that this mirror has not seen yet.
+    pub(super) fn try_commit(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
         let now = engine.clock.instant();
         if config.is_from_cluster || self.last_committed_at.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
-            return;
+            return Ok(());
         }
         let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
         let pattern_key = TopicPartition::new(PSEUDO_TOPIC_FOR_STORED_PATTERN, 0);
@@ -176,14 +188,9 @@ impl ReplicationBacklog {
             (name, Some(position.partition.topic_id()), position.offset, metadata.as_str())
         });
         let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
-        match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {
-            Ok(()) => self.last_committed_at = Some(now),
-            Err(_) if engine.check_open().is_err() => {}
-            Err(error) => tracing::warn!(
-                "could not commit the mirror's positions to its local group, so other mirrors may delete \
-                 records that this mirror still needs: {error}"
-            ),
-        }
+        engine.coordinator.commit_mirror_offsets(&self.group, &positions)?;
+        self.last_committed_at = Some(now);
+        Ok(())
     }
 
     /// Drops all partition references, so that an idle mirror does not keep deleted topics alive.

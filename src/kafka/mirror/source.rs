@@ -102,6 +102,11 @@ impl SourcePartition {
         self.partition.log_start().is_ok_and(|start| start < self.replicated_end_offset)
     }
 
+    /// Returns whether a record that the cluster has not committed yet is withheld.
+    pub(super) fn has_uncommitted_withheld_records(&self) -> bool {
+        self.withheld.as_ref().is_some_and(|withheld| self.replicated_end_offset < withheld.offsets.end)
+    }
+
     /// Adopts the settings of the target topic, or `None` if they could not be read.
     fn update_limits(&mut self, limits: Option<TopicLimits>) {
         (self.limits, self.are_limits_current) = (limits.unwrap_or(self.limits), limits.is_some());
@@ -138,6 +143,8 @@ pub(super) struct MirrorSource {
     pub(super) max_batch_bytes: i64,
     /// When the session last asked for the settings of all target topics.
     pub(super) limits_requested_at: Option<Instant>,
+    /// The error of the last attempt to copy withheld records.
+    pub(super) copy_error: Option<Error>,
 }
 
 impl MirrorSource {
@@ -153,6 +160,7 @@ impl MirrorSource {
             offsets_deleted_before_replication: 0,
             max_batch_bytes: DEFAULT_BATCH_BYTES,
             limits_requested_at: None,
+            copy_error: None,
         }
     }
 

@@ -2,9 +2,11 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tempfile::TempDir;
 use thalweg::kafka::MirrorConfig;
+use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SimulatedDisk};
 use thalweg::testing::{TestServer, server};
 use thalweg::{
     Broker, BrokerConfig, OffsetAndMetadata, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig,
@@ -136,6 +138,63 @@ fn record_that_stays_in_its_topic_is_copied_only_before_a_later_run_deletes_it()
     setup.alter_target(&[UNLIMITED]); // too late for these records
     assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 2", "dlq.mirror"]);
     assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
+}
+
+#[test]
+fn record_that_a_migration_has_sent_is_copied_before_a_later_run_deletes_it() {
+    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
+    setup.mirror(&["--groups"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (0, vec![]));
+    assert_one_warning(&setup.mirror(&[]), &["offsets 1 to 2", "dlq.mirror"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
+}
+
+/// Fails each write to the log of the groups' offsets.
+struct FailingOffsets(SimulatedDisk);
+
+impl Observer for FailingOffsets {
+    fn before(&self, attempt: Attempt<'_>) {
+        if attempt.kind == OperationKind::Write && attempt.path.to_string_lossy().contains("__consumer_offsets") {
+            self.0.fail(Fault::of(OperationKind::Write).written(0));
+        }
+    }
+
+    fn on_failure(&self, _: Attempt<'_>, _: &std::io::Error) {}
+}
+
+#[test]
+fn old_record_is_not_replicated_while_the_mirror_cannot_store_that_it_needs_a_copy() {
+    let (setup, disk) = (Setup::new(&MIXED_AGES, &[WEEK]), SimulatedDisk::new());
+    let broker = disk.open_broker_with_threads(setup.dir.path(), BrokerConfig::new()).unwrap();
+    let mirror =
+        broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers()).retain_until_mirrored(false)).unwrap();
+    disk.set_observer(Some(Arc::new(FailingOffsets(disk.clone()))));
+    let ended = with_running_mirror(&mirror, |_| {
+        eventually(|| mirror.stats().failure.is_some() || 0 < mirror.stats().records_mirrored());
+    });
+    ended.unwrap();
+    assert_eq!(mirror.stats().records_mirrored(), 0);
+    drop((mirror, broker));
+    disk.set_observer(None);
+
+    setup.mirror(&[]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
+}
+
+#[test]
+fn copy_of_an_earlier_runs_record_that_finds_no_room_is_reported() {
+    let setup = Setup::new(&[30 * DAY_MS; 900], &[WEEK]);
+    setup.mirror(&["--keep"]);
+    let broker = Broker::open_with(setup.dir.path(), BrokerConfig::new().store_max_bytes(Some(1 << 20))).unwrap();
+    let mirror = broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers())).unwrap();
+    let ended = with_running_mirror(&mirror, |_| {
+        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("no room in dlq.mirror")));
+        eventually(|| {
+            broker.discard("mirror", |_| true).unwrap();
+            broker.partition(&partition("t")).unwrap().log_start().unwrap() == 900 && mirror.stats().failure.is_none()
+        });
+    });
+    ended.unwrap();
 }
 
 #[test]

@@ -26,7 +26,17 @@ impl Mirror {
         self.commit_positions(source);
     }
 
-    pub(super) fn commit_positions(&self, source: &MirrorSource) {
+    /// Durably stores which records of the open transaction are withheld. Without that, a later run would delete them unchecked.
+    pub(super) fn store_withheld_records(&self, source: &MirrorSource) -> Result<()> {
+        if !source.partitions.values().any(SourcePartition::has_uncommitted_withheld_records) {
+            return Ok(());
+        }
+        let mut backlog = self.backlog.lock();
+        backlog.update_positions(source);
+        backlog.try_commit(&self.engine, &self.config)
+    }
+
+    fn commit_positions(&self, source: &MirrorSource) {
         let mut backlog = self.backlog.lock();
         backlog.update_positions(source);
         backlog.commit(&self.engine, &self.config);
@@ -87,14 +97,14 @@ impl Mirror {
         if !self.manages_retention() {
             return Ok(());
         }
-        let mut copied = Ok(());
+        source.copy_error = None;
         if source.partitions.values().any(|part| part.withheld.is_some()) {
-            copied = self.copy_withheld_records(source);
+            source.copy_error = self.copy_withheld_records(source).err();
             self.update_stats_from_source(source);
             self.commit_positions(source);
         }
         let blocking_groups = retention::delete_replicated_records(&self.engine, source, self.backlog.lock().group())?;
         self.update_stats(|stats| stats.held_by = blocking_groups);
-        copied
+        source.copy_error.clone().map_or(Ok(()), Err)
     }
 }

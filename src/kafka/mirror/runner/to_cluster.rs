@@ -124,9 +124,10 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns an error that keeps a partition or topic from being replicated.
+    /// Returns an error that keeps a partition or topic from being replicated, or its replicated records from being deleted.
     fn blocking_error(&self, source: &MirrorSource) -> Option<Error> {
-        source.blocking_error().or_else(|| self.config.check_topics_readable(&self.engine).err())
+        let error = source.blocking_error().or_else(|| source.copy_error.clone());
+        error.or_else(|| self.config.check_topics_readable(&self.engine).err())
     }
 
     pub(super) fn update_stats_from_source(&self, source: &mut MirrorSource) {

@@ -55,9 +55,7 @@ impl Mirror {
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
             self.expiring.lock().sync_copies().map_err(ClusterFailure::Transient)?;
-            if transaction.has_withheld_records {
-                self.commit_positions(source);
-            }
+            self.store_withheld_records(source).map_err(ClusterFailure::Transient)?;
             let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
             session.commit(&checkpoints, |connection_error| {
                 if next_maintenance <= self.now() {
@@ -145,8 +143,8 @@ impl Mirror {
             }
             last = sent.as_ref().map(RecordFingerprint::of).or(last);
         }
-        if let Some(part) = source.partitions.get_mut(name).filter(|part| part.withheld != withheld) {
-            (part.withheld, transaction.has_withheld_records) = (withheld, true);
+        if let Some(part) = source.partitions.get_mut(name) {
+            part.withheld = withheld;
         }
         source.mark_sent(name, next, last);
         if let Some(error) = blocked {
@@ -156,7 +154,7 @@ impl Mirror {
     }
 
     /// Reports a record that is too old for its target, and copies it if this run is going to delete it. A record that a later run
-    /// must check joins `withheld`. A migration compares the settings of the topics instead.
+    /// must check joins `withheld`. A migration reports the settings of the topics instead of its records.
     fn keep_if_expiring(
         &self,
         part: &SourcePartition,
@@ -165,14 +163,14 @@ impl Mirror {
         withheld: &mut Option<WithheldRecords>,
     ) -> Result<()> {
         let retention = part.limits.retention_that_endangers(record.timestamp(), now);
-        if self.config.groups || retention.is_none() && part.are_limits_current {
+        if retention.is_none() && part.are_limits_current {
             return Ok(());
         }
         let must_copy = part.are_limits_current && self.deletes_records_of(part);
         if !must_copy {
             WithheldRecords::add(withheld, record.offset(), retention);
         }
-        match retention.filter(|_| part.are_limits_current) {
+        match retention.filter(|_| part.are_limits_current && !self.config.groups) {
             Some(retention) => self.expiring.lock().add(&self.engine, &part.partition, record, retention, must_copy),
             None => Ok(()),
         }
@@ -207,7 +205,6 @@ struct MirrorTransaction {
     /// The source partition and offset of each record, in the order of sending.
     sent: Vec<(TopicPartition, Offset)>,
     bytes: usize,
-    has_withheld_records: bool,
 }
 
 impl MirrorTransaction {
