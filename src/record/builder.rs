@@ -159,6 +159,13 @@ impl BatchBuilder {
         self.uncompressed.get(self.len..self.len + len).unwrap_or_default()
     }
 
+    /// Zeroes up to `len` of the bytes that the next records will be written to.
+    pub(crate) fn zero_spare_capacity(&mut self, len: usize) {
+        let spare = self.uncompressed.get_mut(self.len..).unwrap_or_default();
+        let len = len.min(spare.len());
+        spare[..len].fill(0);
+    }
+
     /// Returns the capacity of the uncompressed buffer in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.uncompressed.capacity()

@@ -125,6 +125,8 @@ struct QueueState {
     /// The batch that was opened last. The next one takes over its allocation if nothing else refers to it. It refers to this
     /// queue, so it is dropped together with `partition`.
     last_batch: Option<Arc<SentBatch>>,
+    /// The size in bytes of the batch that was closed last, as an estimate for the next one.
+    last_batch_len: usize,
     deferral: WriteDeferral,
     waiter_history: WaiterHistory,
     next_batch_number: u64,
@@ -181,6 +183,7 @@ impl PartitionQueue {
                 closed_batches: VecDeque::new(),
                 in_flight: Vec::new(),
                 last_batch: None,
+                last_batch_len: 0,
                 deferral: WriteDeferral::default(),
                 waiter_history: WaiterHistory::default(),
                 next_batch_number: 0,
@@ -235,7 +238,8 @@ impl PartitionQueue {
     /// Closes the open batch, if there is one, and queues it for writing.
     fn close_open_batch(&self, state: &mut QueueState) {
         if let Some(pending) = state.open_batch.take() {
-            self.queued_bytes.fetch_add(pending.reservation.builder.len() as u64, Ordering::Relaxed);
+            state.last_batch_len = pending.reservation.builder.len();
+            self.queued_bytes.fetch_add(state.last_batch_len as u64, Ordering::Relaxed);
             state.closed_batches.push_back(pending);
         }
     }

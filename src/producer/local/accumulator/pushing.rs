@@ -166,6 +166,11 @@ impl PartitionQueue {
         state.next_batch_number += 1;
         state.next_direct_append_callback_order = i32::MIN;
         let builder = &mut reservation.builder;
+        if limits.are_all_batches_prompt() {
+            // The flush thread has read this buffer, so its core shares the cache lines. One pass takes them all back, whereas each
+            // record would wait for its own when it unlocks the queue.
+            builder.zero_spare_capacity(state.last_batch_len);
+        }
         let size = push_record(builder, usize::MAX, timestamp, record).unwrap_or_default(); // without a limit, it fits
         attempt.pushed = PushResult { delta: 0, size, is_full: builder.len() >= len_max || limits.size == 0 };
         push_following_records(builder, len_max, attempt);
