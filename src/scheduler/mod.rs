@@ -113,7 +113,12 @@ pub fn random() -> u64 {
 
 /// Returns whether any thread of this simulation has [reached](reach) a rare path.
 pub fn has_reached(path: &str) -> bool {
-    with_state(|state| state.has_reached(path))
+    last_reached(path).is_some()
+}
+
+/// Returns the [`elapsed`] time at which a thread of this simulation has last [reached](reach) a rare path.
+pub fn last_reached(path: &str) -> Option<Duration> {
+    with_state(|state| state.last_reached(path))
 }
 
 /// Counts that the calling thread has reached a rare path, if it is simulated.

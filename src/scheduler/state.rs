@@ -58,7 +58,8 @@ pub(super) struct State {
     pub(super) lowered_caps_eighths: usize,
     busy_operations: u64,
     digest: u64,
-    reached: BTreeMap<&'static str, u64>,
+    /// How often each rare path was reached, and the elapsed time at which it last was.
+    reached: BTreeMap<&'static str, (u64, Duration)>,
 }
 
 impl State {
@@ -183,15 +184,18 @@ impl State {
     }
 
     pub(super) fn outcome(&self, failure: Option<String>) -> Outcome {
-        Outcome { digest: self.digest, failure, reached: self.reached.clone() }
+        let reached = self.reached.iter().map(|(path, (count, _))| (*path, *count)).collect();
+        Outcome { digest: self.digest, failure, reached }
     }
 
     pub(super) fn reach(&mut self, path: &'static str) {
-        *self.reached.entry(path).or_default() += 1;
+        let (count, last) = self.reached.entry(path).or_default();
+        *count += 1;
+        *last = self.elapsed;
     }
 
-    pub(super) fn has_reached(&self, path: &str) -> bool {
-        self.reached.contains_key(path)
+    pub(super) fn last_reached(&self, path: &str) -> Option<Duration> {
+        self.reached.get(path).map(|(_, last)| *last)
     }
 
     pub(super) fn random(&mut self) -> u64 {

@@ -3,6 +3,8 @@
 use crate::broker::Broker;
 use crate::consumer::Consumer;
 use crate::error::Result;
+use crate::topic::Partition;
+use crate::types::Offset;
 
 /// Runs a simulated broker's background tasks at moments that the test chooses. No thread runs them otherwise, so
 /// waiting on the test's thread for a batch that needs a retry blocks forever, unless the producer has `retries(0)`.
@@ -43,6 +45,12 @@ impl<'a> Background<'a> {
     #[doc(hidden)]
     pub fn flush_count(self) -> u64 {
         self.0.engine().topics.flusher().flush_count()
+    }
+
+    /// Returns the offset below which the records of `partition` are durable.
+    #[doc(hidden)]
+    pub fn durable_end_offset(self, partition: &Partition) -> Offset {
+        partition.durable_end_offset()
     }
 
     /// Writes the producer batches whose linger time has expired on the simulated clock.

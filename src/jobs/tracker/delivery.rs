@@ -89,6 +89,7 @@ impl Tracker {
             Err(error) if result.is_some() && error.is_lack_of_space() => commit(None).map(|()| Some(error)),
             stored => stored.map(|()| None),
         }?;
+        crate::sync::count_rare_path("a result is omitted", || refusal.is_some());
         Ok((self.context.store.pending_write()?, refusal))
     }
 

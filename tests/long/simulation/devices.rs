@@ -10,7 +10,7 @@ use std::time::Duration;
 use thalweg::scheduler::thread;
 use thalweg::simulation::{Attempt, Fault, Observer, OperationKind, SimulatedDisk, SyncPoint};
 
-use crate::aims::{Activity, Aim, Interruption, Side, Site, VARIANTS};
+use crate::aims::{Activity, Aim, Interruption, Side, Site, Step, Target, VARIANTS};
 use crate::lifecycle::take_branch;
 use crate::models::faults::{Failure, Part};
 use crate::plan::Feature;
@@ -66,13 +66,13 @@ fn if_alive(process: &Weak<Process>) -> Option<Arc<Process>> {
     process.upgrade().filter(|process| process.phase() != Phase::Dead)
 }
 
-/// Reports one side of a sync to the aims, and returns the one that hits it.
+/// Reports one side of an operation to the aims, and returns the one that hits it.
 fn find_hit(world: &World, site: Site, side: Side) -> Option<Aim> {
-    if side == Side::After && Some(site.point) == world.scenario.omitted_sync {
+    if side == Side::After && site.sync_point() == world.scenario.omitted_sync {
         world.branches().enable(false);
         world.branches().on_disturbance("omission");
     }
-    let aim = world.aims().on_sync(site, side)?;
+    let aim = world.aims().on_operation(site, side)?;
     lock(&world.history).note(format!("* {:?} {side:?} {site:?}", aim.interruption));
     if aim.site.is_some() {
         world.branches().enable(false);
@@ -82,12 +82,15 @@ fn find_hit(world: &World, site: Site, side: Side) -> Option<Aim> {
 
 /// Begins the branch that is due before a sync of `disk`, and applies the aim that hits this side of it.
 fn on_sync(process: &Arc<Process>, disk: &SimulatedDisk, sync: Attempt<'_>, side: Side) {
-    let (world, point) = (process.world(), sync.point.unwrap());
     if side == Side::Before {
-        let due = world.branches().take_due();
+        let due = process.world().branches().take_due();
         due.into_iter().filter(|ending| process.may_branch(*ending)).for_each(|ending| take_branch(process, ending));
     }
-    let is_in_backup = !sync.path.starts_with(&process.data) && !sync.path.starts_with(&process.store_path);
+    apply_aim(process, disk, sync, side);
+}
+
+fn apply_aim(process: &Process, disk: &SimulatedDisk, attempt: Attempt<'_>, side: Side) {
+    let is_in_backup = !attempt.path.starts_with(&process.data) && !attempt.path.starts_with(&process.store_path);
     let activity = match process.phase() {
         _ if !process.takes_aims() => return,
         Phase::Dead => return,
@@ -96,8 +99,12 @@ fn on_sync(process: &Arc<Process>, disk: &SimulatedDisk, sync: Attempt<'_>, side
         Phase::Closing => Activity::Close,
         Phase::Running | Phase::Settling => Activity::Run,
     };
-    match find_hit(world, Site { point, activity }, side) {
-        Some(aim) if aim.interruption == Interruption::Error => aim.inject_error(disk, sync),
+    let step = attempt.point.map_or(Step::Other(attempt.kind), Step::Sync);
+    // The point of a sync already tells the other files apart.
+    let has_target = attempt.point.is_none() || is_segment(attempt.path);
+    let target = if has_target { Target::of(attempt.path, &process.data) } else { Target::Other };
+    match find_hit(process.world(), Site { step, target, activity }, side) {
+        Some(aim) if aim.interruption == Interruption::Error => aim.inject_error(disk, attempt),
         Some(_) => process.crash(),
         None => {}
     }
@@ -135,7 +142,7 @@ pub(crate) fn run_tool<T>(
 
 impl ToolObserver {
     fn on_sync(&self, sync: Attempt<'_>, side: Side) {
-        let site = Site { point: sync.point.unwrap(), activity: self.activity };
+        let site = Site { step: Step::Sync(sync.point.unwrap()), target: Target::Other, activity: self.activity };
         if lock(&self.interruption).is_none()
             && let Some(aim) = find_hit(&self.world, site, side)
         {
@@ -198,6 +205,8 @@ impl Observer for DiskObserver {
             let time = process.traps().sync_time.or(uneven).unwrap_or(process.plan.sync_time);
             process.begin_sync(time);
             process.disk.set_sync_time(time);
+        } else {
+            apply_aim(&process, &process.disk, attempt, Side::Before);
         }
     }
 

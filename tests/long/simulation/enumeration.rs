@@ -1,7 +1,7 @@
-//! The enumeration of the sync points. Each is interrupted in every way, and each is omitted as a control.
+//! The enumeration of the disk's operations. Each is interrupted in every way, and each sync is omitted as a control.
 //!
 //! A first pass finds histories that reach each sync point. The simulation is deterministic, so a second run of such a seed reaches the
-//! same sync, and can aim at it.
+//! same operation, and can aim at it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 use thalweg::simulation::SyncPoint;
 
-use crate::aims::{Aim, Interruption, Side, Site, VARIANTS};
+use crate::aims::{Aim, Interruption, Side, Site, Step, VARIANTS};
 use crate::plan::Feature::{self, *};
 use crate::run::run;
 use crate::search_size::{is_full_search, is_long_search, search_size};
@@ -92,7 +92,11 @@ fn scenario(seed: u64) -> Scenario {
 }
 
 fn unreached(histories: &Histories) -> Vec<SyncPoint> {
-    SyncPoint::ALL.iter().copied().filter(|point| histories.keys().all(|site| site.point != *point)).collect()
+    SyncPoint::ALL
+        .iter()
+        .copied()
+        .filter(|point| histories.keys().all(|site| site.sync_point() != Some(*point)))
+        .collect()
 }
 
 /// Runs the first pass once for all tests. The sample ends it early, and so lacks the rarest sync points.
@@ -128,20 +132,23 @@ fn interrupted_syncs_keep_all_promises() {
     }
     let mut sites = Vec::from_iter(histories());
     if !variables.has_seeds {
-        // The short search interrupts each sync point only at its rarest site.
-        sites.sort_by_key(|(site, reaching)| (site.point, reaching.len()));
-        sites.dedup_by_key(|(site, _)| site.point);
+        // The short search interrupts each sync point, and each other kind of operation, only at its rarest site.
+        sites.sort_by_key(|(site, reaching)| (site.step, reaching.len()));
+        sites.dedup_by_key(|(site, _)| site.step);
     }
     let runs = if variables.has_seeds { variables.seeds.clone().count() } else { search_size(10, sites.len()) };
     for number in 0..runs {
         let (round, index) = (number / sites.len(), number % sites.len());
         let (site, reaching) = sites[index];
-        let (side, interruption) =
-            if variables.has_seeds { ROUNDS[round % ROUNDS.len()] } else { VARIANTS[index % VARIANTS.len()] };
+        let way = match site.step {
+            Step::Other(_) => (Side::Before, Interruption::Error), // the random search kills between operations
+            Step::Sync(_) if variables.has_seeds => ROUNDS[round % ROUNDS.len()],
+            Step::Sync(_) => VARIANTS[index % VARIANTS.len()],
+        };
         let (seed, count) = reaching[(round + index) % reaching.len()];
         // The first and the last sync at a site are often the only ones of their kind.
         let skip = [0, count - 1, 0, number % count][(round + index) % 4];
-        let aim = Some(Aim { site: Some(*site), skip, side, interruption });
+        let aim = Some(Aim::at(*site, skip, way));
         let report = run(Scenario { aim, ..scenario(seed) });
         variables.judge(&report, " interrupted_syncs");
         let is_missed = report.has_missed_aim && report.outcome.failure.is_none();
@@ -153,7 +160,7 @@ fn interrupted_syncs_keep_all_promises() {
 
 /// Returns the first failure of the histories that reach `point`, if they omit that sync.
 fn find_failure_without(point: SyncPoint) -> Option<(usize, String)> {
-    let known = histories().iter().filter(|(site, _)| site.point == point).flat_map(|(_, seeds)| seeds);
+    let known = histories().iter().filter(|(site, _)| site.sync_point() == Some(point)).flat_map(|(_, seeds)| seeds);
     let known = Vec::from_iter(known.map(|(seed, _)| *seed));
     (0..CONTROL_RUNS_MAX).find_map(|number| {
         // After the known seeds come others with the same focus.

@@ -1,11 +1,18 @@
 //! The record of what the actors did, for the report of a failure.
 
+use std::collections::VecDeque;
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 /// The length of the short history.
 const LINES_SHOWN: usize = 40;
+
+/// How late the engine may act, in free time.
+pub(crate) const LATENESS_MAX: Duration = Duration::from_millis(50);
+
+/// The longest time that the engine takes for one step of its work, including all delays that a run injects.
+pub(crate) const STEP_TIME_MAX: Duration = Duration::from_millis(1500);
 
 /// A point in a run. The order of moments is exact, even if their times are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,11 +21,22 @@ pub(crate) struct Moment {
     pub(crate) time: Duration,
     /// The part of that time in which no thread was stalled and the disk was not syncing.
     free_time: Duration,
+    /// The stalls and syncs within [`STEP_TIME_MAX`] before it.
+    recent_delay: Duration,
 }
 
 impl Moment {
-    pub(crate) const NEVER: Moment =
-        Moment { number: usize::MAX, time: Duration::from_secs(1 << 40), free_time: Duration::from_secs(1 << 40) };
+    pub(crate) const NEVER: Moment = Moment {
+        number: usize::MAX,
+        time: Duration::from_secs(1 << 40),
+        free_time: Duration::from_secs(1 << 40),
+        recent_delay: Duration::ZERO,
+    };
+
+    /// Returns for how long the engine may have worked on a step that has ended at this moment, unless a fault has disturbed it.
+    pub(crate) fn step_time(self) -> Duration {
+        STEP_TIME_MAX.min(LATENESS_MAX + self.recent_delay)
+    }
 
     /// Returns the time since `earlier` in which neither the scheduler nor the disk has delayed anything. Bounds on delays use it, so
     /// that they hold in every run and allow no more than what was injected meanwhile.
@@ -35,6 +53,8 @@ pub(crate) struct History {
     /// The time that the syncs so far take together, and the end of the last one.
     sync_time: Duration,
     syncs_until: Duration,
+    /// Recent times with the sum of all delays until then. The first is at least [`STEP_TIME_MAX`] old, or from the start of the run.
+    delays: VecDeque<(Duration, Duration)>,
 }
 
 #[derive(Clone, Hash)]
@@ -51,7 +71,14 @@ impl History {
         self.moments += 1;
         let time = thalweg::scheduler::elapsed();
         let delayed = thalweg::scheduler::stalled() + self.sync_time - self.syncs_until.saturating_sub(time);
-        Moment { number: self.moments, time, free_time: time.saturating_sub(delayed) }
+        if self.delays.back().is_none_or(|(last, _)| *last + LATENESS_MAX < time) {
+            self.delays.push_back((time, delayed));
+        }
+        while self.delays.get(1).is_some_and(|(second, _)| *second + STEP_TIME_MAX < time) {
+            self.delays.pop_front();
+        }
+        let recent_delay = delayed.saturating_sub(self.delays[0].1);
+        Moment { number: self.moments, time, free_time: time.saturating_sub(delayed), recent_delay }
     }
 
     /// Records that a sync begins, which takes `time`.

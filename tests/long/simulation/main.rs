@@ -9,6 +9,7 @@
 
 mod actors;
 mod aims;
+mod allowances;
 mod branches;
 mod connected;
 mod devices;
@@ -26,5 +27,6 @@ mod run;
 mod search;
 #[path = "../../../src/search_size.rs"]
 mod search_size;
+mod settings;
 mod variables;
 mod world;

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use thalweg::Durability;
 use thalweg::queue::MissedRuns;
-use thalweg::{BrokerConfig, Durability};
 
-use crate::models::groups::{OFFSET_CHECK_INTERVAL, OFFSET_RETENTION, SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
-use crate::models::replica::REPLICA_CLOSE_TIMEOUT;
 use crate::models::topics::{CHANGING, Place, STABLE};
 use crate::random::{below, millis, one_in, pick};
+use crate::settings::Times;
 use crate::world::Scenario;
 
 macro_rules! features {
@@ -30,11 +29,11 @@ features! {
     OF_LOGS: Transactions Fetches Polls Groups ScheduledRecords Suspends Compaction Retention Expiry DeletedRecords DeletedTopics
         Contention Followers RepeatedBatches ExpelledMembers FencedProducers Tombstones LargeRecords AlteredTopics AddedPartitions
         StoreLimit Auditor Spool MappedAppends Journal AutoCommits StaticMembers ShortOffsetRetention Pipeline Releases
-        RetentionGroups;
+        RetentionGroups Floods ShareConsumers;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures Outage
-        Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
-        CompactedQueue DeletedQueue OwnAttempts RunNow FollowUps;
+        Redrive Pause Recurring Triggers NewPayloads NewTimeouts NewBackoffs Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
+        CompactedQueue DeletedQueue OwnAttempts RunNow FollowUps PollingJobs;
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
         Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
 }
@@ -72,13 +71,13 @@ pub(crate) struct Plan {
     /// Whether small batches are appended through memory maps, as on ext4.
     pub(crate) has_write_maps: bool,
     pub(crate) sync_time: Duration,
-    /// The settings of the broker that no model needs.
-    broker: Vec<(&'static str, &'static str)>,
+    pub(crate) times: Times,
+    /// The partition counts of the topics of offsets and of share groups.
+    pub(crate) internal_partitions: [&'static str; 2],
     pub(crate) journal_bytes_max: u64,
     pub(crate) open_files_max: usize,
     pub(crate) fetch_bytes_max: usize,
     pub(crate) fetch_crosses_segments: bool,
-    pub(crate) retention_interval: Duration,
     pub(crate) store_bytes_max: Option<u64>,
     /// Whether the last process has that limit too.
     keeps_store_limit: bool,
@@ -97,12 +96,12 @@ pub(crate) struct Plan {
     pub(crate) max_attempts: usize,
     pub(crate) jobs_per_key: usize,
     pub(crate) record_locks: usize,
+    pub(crate) starts_per_period: usize,
+    pub(crate) rate_burst: usize,
     pub(crate) unique_keys_max: usize,
     pub(crate) missed_runs: MissedRuns,
     pub(crate) allows_overlap: bool,
     pub(crate) link: Link,
-    pub(crate) replica_interval: Duration,
-    pub(crate) replica_retention: Duration,
 }
 
 fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_short_lives: bool) -> BTreeSet<Feature> {
@@ -120,9 +119,15 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
         features.insert(AlteredTopics); // maps suit only some settings
     }
     features.extend((has_jobs && one_in(4)).then_some(StoreLimit));
+    if has_logs && features.contains(&StoreLimit) && one_in(2) {
+        features.insert(DeletedRecords); // this is how an application makes room
+    }
     if has_jobs && features.contains(&StoreLimit) {
         // An outage fills the store with letters and outcomes, and workflows and delays with jobs that need room to finish.
         features.extend(pick::<&[Feature]>(&[&[], &[Outage, Redrive], &[FollowUps], &[Delays, KeyWindows]]));
+    }
+    if features.contains(&PollingJobs) && one_in(2) {
+        features.insert(KeyLimit); // jobs that keep returning compete for the turns of their key
     }
     features.extend(scenario.focus);
     if scenario.is_on_real_disk {
@@ -187,7 +192,6 @@ impl Plan {
             (false, true) => pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval]),
             (false, false) => pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]),
         };
-        let maintenance_interval = |long| if has(Feature::Expiry) { "1000" } else { pick(&["1000", long]) };
         let (latency_ms, micros_per_byte) =
             if has(Feature::SlowLink) { pick(&[(1, 250), (100, 10), (20, 100)]) } else { (0, 0) };
         Plan {
@@ -206,16 +210,8 @@ impl Plan {
             has_small_background_sizes: one_in(2),
             has_write_maps: has(Feature::MappedAppends) || scenario.is_on_real_disk || one_in(2),
             sync_time: millis(&[0, 1, 5]) / 5,
-            broker: vec![
-                ("read.mode", pick(&["mmap", "pread"])),
-                ("max.mapped.segments", pick(&["2", "1024", "1024"])),
-                ("store.reserve.bytes", pick(&["0", "0", "65536"])),
-                ("log.flush.offset.checkpoint.interval.ms", maintenance_interval("60000")),
-                ("log.cleaner.backoff.ms", maintenance_interval("15000")),
-                ("log.cleaner.dedupe.buffer.size", "1048576"),
-                ("offsets.topic.num.partitions", pick(&["1", "3"])),
-                ("share.coordinator.state.topic.num.partitions", pick(&["1", "2"])),
-            ],
+            times: Times::choose(has(Feature::Expiry), has_short_lives, has(Feature::FencedProducers)),
+            internal_partitions: [pick(&["1", "3"]), pick(&["1", "2"])],
             journal_bytes_max: if has(Feature::Journal) {
                 pick(&[32_768, 131_072])
             } else {
@@ -224,11 +220,6 @@ impl Plan {
             open_files_max: pick(&[4, 200, 200]),
             fetch_bytes_max: pick(&[1024, 1 << 20, 1 << 20]),
             fetch_crosses_segments: !one_in(6),
-            retention_interval: millis(match has(Feature::Expiry) {
-                true if has_short_lives => &[3000],
-                true => &[1000, 1000, 3000],
-                false => &[1000, 2000, 30_000],
-            }),
             store_bytes_max: has(Feature::StoreLimit).then(|| pick(&[6000, 20_000])),
             keeps_store_limit: one_in(2),
             store_full_policy: pick(&["refuse", "refuse", "block", "drop-oldest"]),
@@ -245,8 +236,10 @@ impl Plan {
                 false => Durability::Fsync,
             },
             max_attempts: pick(&[1, 2, 3]),
-            jobs_per_key: pick(&[1, 1, 2]),
+            jobs_per_key: pick(&[1, 2]),
             record_locks: pick(&[2, 2000, 2000]),
+            starts_per_period: pick(&[1, 2, 5]),
+            rate_burst: pick(&[2, 8]),
             unique_keys_max: pick(&[3, 1000, 1000]),
             missed_runs: pick(&[MissedRuns::Once, MissedRuns::Skip, MissedRuns::UpTo(4), MissedRuns::UpTo(15)]),
             allows_overlap: one_in(2),
@@ -254,43 +247,8 @@ impl Plan {
                 latency: Duration::from_millis(latency_ms),
                 time_per_byte: Duration::from_micros(micros_per_byte),
             },
-            replica_interval: millis(&[50, 50, 1000, 1000, 200_000]),
-            replica_retention: Duration::from_secs(pick(&[60, 86_400])),
             features,
         }
-    }
-
-    /// Returns the settings of a broker, except for the address of its replica.
-    pub(crate) fn broker_config(&self, has_successor: bool) -> BrokerConfig {
-        let mut properties = self.broker.clone();
-        let group_size_max = self.group_size_max.to_string();
-        properties.extend(["group.max.size", "group.consumer.max.size"].map(|key| (key, &*group_size_max)));
-        properties.push(("store.full.policy", self.store_full_policy));
-        let config = BrokerConfig::from_properties(properties)
-            .unwrap()
-            .journal_max_bytes(self.journal_bytes_max)
-            .max_open_files(Some(self.open_files_max))
-            .fetch_max_bytes(self.fetch_bytes_max)
-            .fetch_cross_segments(self.fetch_crosses_segments)
-            .log_retention_check_interval(self.retention_interval)
-            .store_max_bytes(self.store_limit(has_successor))
-            .replica_close_timeout(REPLICA_CLOSE_TIMEOUT)
-            .replica_interval(self.replica_interval)
-            .replica_retention(self.replica_retention)
-            .replica_manifest_retention(self.replica_retention);
-        let config = match self.has(Feature::ShortOffsetRetention) {
-            true => config.offsets_retention(OFFSET_RETENTION).offsets_retention_check_interval(OFFSET_CHECK_INTERVAL),
-            false => config,
-        };
-        if !self.has(Feature::ExpelledMembers) {
-            return config;
-        }
-        config
-            .group_min_session_timeout(SHORT_SESSION)
-            .group_consumer_min_session_timeout(SHORT_SESSION)
-            .group_consumer_session_timeout(SHORT_SESSION)
-            .group_consumer_min_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
-            .group_consumer_heartbeat_interval(SHORT_HEARTBEAT_INTERVAL)
     }
 
     /// Returns the `store.max.bytes` of a process.

@@ -10,6 +10,7 @@ use thalweg::simulation::SimulatedDisk;
 use thalweg::{Error, ErrorKind, scheduler};
 
 use crate::actors::batches::EncodedBatch;
+use crate::allowances::Allowance;
 use crate::devices::{CrashPoint, Traps};
 use crate::executor::Signal;
 use crate::history::Moment;
@@ -200,6 +201,13 @@ impl Process {
         lock(&self.world.history).now()
     }
 
+    /// Sleeps until `time` of free time has passed since `since`. It gives up if the disk is hardly ever free.
+    pub(crate) fn sleep_until_free(&self, since: Moment, time: Duration) {
+        for _ in 0..10 {
+            scheduler::thread::sleep(time.saturating_sub(self.now().free_since(since)));
+        }
+    }
+
     /// Adds a line to the history. Short histories include all lines that begin with `*`.
     pub(crate) fn note(&self, what: impl Into<String>) {
         lock(&self.world.history).note(what.into());
@@ -358,8 +366,8 @@ impl Process {
     /// Returns whether a crash, a close or a fault explains `error` of work with `need` that has begun at `since`.
     pub(crate) fn explains(&self, error: &Error, need: Need, since: Moment) -> bool {
         self.phase() == Phase::Dead
-            || self.phase() == Phase::Closing && is_caused_by_close(error)
-            || self.faults().explains(error, &self.data, need, since)
+            || Allowance::ErrorDuringClose.applies(self.phase() == Phase::Closing && is_caused_by_close(error))
+            || Allowance::ErrorAfterFault.applies(self.faults().explains(error, &self.data, need, since))
     }
 }
 

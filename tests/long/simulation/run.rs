@@ -18,7 +18,7 @@ pub(crate) struct Report {
     /// After a failure in a branch, the history ends with that branch.
     pub(crate) history: History,
     pub(crate) branches: usize,
-    /// The number of syncs at each site at which the run could have been interrupted.
+    /// The number of operations at each site at which the run could have been interrupted.
     pub(crate) sites: BTreeMap<Site, usize>,
     pub(crate) has_missed_aim: bool,
     pub(crate) passes_filter: bool,
@@ -50,7 +50,7 @@ pub(crate) fn run(scenario: Scenario) -> Report {
         outcome,
         history,
         branches,
-        sites: aims.reachable_syncs(),
+        sites: aims.reachable_operations(),
         has_missed_aim: aims.is_waiting(),
         passes_filter: world.passes_filter(),
     }

@@ -47,7 +47,7 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 }
 
 fn parse_aim(text: &str) -> Aim {
-    let example = "Checkpoint,Close,0,Before,Kill";
+    let example = "Commit,Offsets,Close,0,Before,Kill";
     Aim::parse(text).unwrap_or_else(|| panic!("THALWEG_AIM must look like {example}, but is {text:?}"))
 }
 

@@ -1,20 +1,22 @@
 //! A client that appends encoded batches as an idempotent producer, and repeats them as if their answers were lost.
 
 use std::ops::Range;
+use std::sync::Mutex;
 
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{reach, thread};
 use thalweg::{Acks, Error, ErrorKind};
 
 use super::Actors;
 use super::producers::means_not_written;
+use super::store_limit::is_store_full;
 use crate::history::Moment;
 use crate::models::Span;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::models::logs::Sent;
 use crate::models::topics::{Place, STABLE, partition_name};
-use crate::process::Phase;
-use crate::random::{below, one_in, pick};
+use crate::process::{Phase, lock};
+use crate::random::{below, millis, one_in, pick};
 
 /// The number of batches by which a partition recognizes a producer's repetition.
 const REMEMBERED_BATCHES: usize = 5;
@@ -90,7 +92,7 @@ impl Actors<'_> {
         let (process, start, first) = (self.process, self.process.now(), batch.records.start);
         let stored_at = process.models().logs.certain_offset(first);
         let is_expected = |error: &Error| match error.kind() {
-            ErrorKind::StoreFull { .. } => process.plan.store_bytes_max.is_some(),
+            ErrorKind::StoreFull { .. } => is_store_full(error, batch.bytes.len()),
             kind @ ErrorKind::InvalidTimestamp { .. } if !is_refusal(kind) => {
                 process.clock().has_jumped_back_since(process.models().logs.sent(first).at)
             }
@@ -211,12 +213,33 @@ impl Actors<'_> {
         }
     }
 
-    /// Appends to one partition after another without a pause, so that a backup which runs meanwhile has an order to keep.
-    pub(super) fn append_in_turn(&self, is_running: impl Fn() -> bool) {
-        let places: Vec<_> = self.places().collect();
-        for _ in (0..30).take_while(|_| is_running() && self.process.phase() == Phase::Running) {
-            let batch = self.new_batch(pick(&places), 1, NO_STAMP, self.process.now());
-            self.append(&batch, Acks::Leader, |_| false);
+    /// Appends without a pause, to `only` or to one partition after another. It stops early if the load ends, or if `is_needed` says so.
+    fn append_without_pause(&self, only: Option<Place>, is_needed: impl Fn() -> bool) {
+        let (places, phase): (Vec<_>, _) = (self.places().collect(), self.process.phase());
+        let acks = pick(&[Acks::Leader, Acks::Leader, Acks::All]);
+        for _ in (0..30).take_while(|_| is_needed() && self.process.phase() == phase && phase < Phase::Closing) {
+            let batch = self.new_batch(only.unwrap_or_else(|| pick(&places)), 1, NO_STAMP, self.process.now());
+            self.append(&batch, acks, |_| false);
         }
+    }
+
+    /// Runs `task` beside a thread that appends without a pause, so that an append can fall between any two of its steps.
+    pub(super) fn beside_appender<T>(&self, only: Option<Place>, task: impl FnOnce() -> T) -> T {
+        let is_running = Mutex::new(self.process.plan.has_logs);
+        thread::scope(|scope| {
+            scope.spawn(|| self.append_without_pause(only, || *lock(&is_running)));
+            let result = task();
+            *lock(&is_running) = false;
+            result
+        })
+    }
+
+    /// Floods a log with unsynced records, and then makes them durable. A checkpoint or a roll can come in between.
+    pub(super) fn flood(&self, _: usize) {
+        self.repeat(|| {
+            self.append_without_pause(Some(self.random_place()), || true);
+            thread::sleep(millis(&[0, 100, 1100, 1100]));
+            self.append_everywhere()
+        });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::scheduler::reach;
-use thalweg::{Consumer, ConsumerConfig, FetchOptions, Offset, Partition, ProducerRecord, TopicConfig, TopicPartition};
+use thalweg::{Consumer, ConsumerConfig, FetchOptions, Offset, Partition, ProducerRecord, TopicPartition};
 
 use super::Actors;
 use crate::executor::block_on;
@@ -31,15 +31,7 @@ impl Actors<'_> {
     }
 
     fn open_buffer(&self, buffer: usize) -> Option<Arc<Partition>> {
-        let plan = &self.process.plan;
-        let config =
-            TopicConfig::new().durability(plan.topic_durability[buffer]).internal_segment_bytes(plan.segment_bytes);
-        let config = match buffer {
-            RELEASED => config.retention(None),
-            _ => {
-                config.retention(Some(Duration::from_secs(1))).retention_bytes(Some(0)).retention_groups(&NAMED_GROUPS)
-            }
-        };
+        let config = self.process.plan.buffer_config(buffer);
         self.process.open(Need::Buffers, "open a buffer", || {
             self.broker.create_topic_if_missing(BUFFERS[buffer], 1, config)?;
             self.broker.partition(&name_of(buffer))

@@ -1,7 +1,6 @@
 //! The members of a consumer group, which join, poll, commit, fall silent and leave.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use thalweg::consumer::{ListenerResult, Rebalance, RebalanceListener};
 use thalweg::scheduler::{reach, thread};
@@ -9,13 +8,13 @@ use thalweg::simulation::Background;
 use thalweg::{ConsumerConfig, Error, ErrorKind, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
-use super::polls::{API_TIMEOUT, Poller, Positions};
+use super::polls::{Poller, Positions};
+use crate::history::LATENESS_MAX;
 use crate::models::faults::Need;
-use crate::models::groups::{SHORT_HEARTBEAT_INTERVAL, SHORT_SESSION};
 use crate::models::topics::{STABLE, TOPICS, partition_name};
 use crate::plan::Feature;
 use crate::process::{Phase, Process, lock};
-use crate::random::{millis, one_in, pause, pick};
+use crate::random::{millis, one_in, pause};
 
 pub(super) const GROUP: &str = "group";
 
@@ -60,20 +59,7 @@ impl Actors<'_> {
 
     fn join_and_poll(&self, member: usize) -> Option<()> {
         let (process, plan) = (self.process, &self.process.plan);
-        let [session, heartbeat] = [SHORT_SESSION, SHORT_HEARTBEAT_INTERVAL].map(|time| time.as_millis().to_string());
-        let mut settings = vec![("group.id", GROUP), ("group.protocol", plan.group_protocol)];
-        settings.extend(plan.assignor.map(|name| ("partition.assignment.strategy", name)));
-        if plan.has(Feature::ExpelledMembers) {
-            settings.push(("max.poll.interval.ms", &session));
-            let of_classic_protocol = [("session.timeout.ms", &*session), ("heartbeat.interval.ms", &heartbeat)];
-            settings.extend(of_classic_protocol.into_iter().filter(|_| plan.assignor.is_some()));
-        }
-        let instance = format!("instance-{member}");
-        settings.extend(plan.has(Feature::StaticMembers).then_some(("group.instance.id", &*instance)));
-        if plan.has(Feature::AutoCommits) {
-            settings.extend([("enable.auto.commit", "true"), ("auto.commit.interval.ms", pick(&["0", "200", "5000"]))]);
-        }
-        let mut poller = self.open_poller(Need::Offsets, &settings)?;
+        let mut poller = self.open_poller(Need::Offsets, plan.member_settings(GROUP, member))?;
         let listener = Listener { process: Arc::clone(process), member, positions: Arc::clone(&poller.positions) };
         let subscribe = || poller.consumer.subscribe_with(&[TOPICS[STABLE]], listener);
         process.call(Need::Offsets, format!("member#{member} subscribes"), subscribe)?;
@@ -110,8 +96,9 @@ impl Actors<'_> {
                 Background::of(self.broker).stop_heartbeats(&poller.consumer);
             }
             process.note(format!("member#{member} falls silent"));
-            process.models().group.fall_silent(member, process.now());
-            thread::sleep(SHORT_SESSION + Duration::from_secs(1));
+            let silent_since = process.now();
+            process.models().group.fall_silent(member, silent_since);
+            process.sleep_until_free(silent_since, process.plan.times.expulsion_time() + LATENESS_MAX / 10);
             return self.commit(poller, member, &offsets).and(None);
         }
         self.commit(poller, member, &offsets)
@@ -137,7 +124,7 @@ impl Actors<'_> {
         let is_refusal = |error: &Error| process.models().group.explains_refusal(member, error.kind(), process.now());
         let result = process.try_call(Need::Offsets, what, is_refusal, commit)?;
         let waited = process.now().free_since(start);
-        assert!(waited < API_TIMEOUT + Duration::from_secs(1), "a commit exceeds default.api.timeout.ms");
+        assert!(waited < process.plan.times.api_timeout + LATENESS_MAX, "a commit exceeds default.api.timeout.ms");
         assert!(!is_expelled || result.is_err(), "the expelled member#{member} has committed");
         // A commit that was retried can have been stored by an earlier attempt.
         let is_refused =

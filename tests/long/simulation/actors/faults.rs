@@ -1,11 +1,13 @@
 //! Faults of the disk and of the wall clock.
 
+use std::collections::BTreeMap;
+
 use thalweg::scheduler::thread;
 use thalweg::simulation::{Fault, OperationKind};
 
 use super::Actors;
-use crate::aims::{Aim, VARIANTS};
-use crate::models::faults::{EDQUOT, EIO, EMFILE, ENOSPC, Failure, Part};
+use crate::aims::{Aim, Target, VARIANTS};
+use crate::models::faults::{EACCES, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Failure, Part};
 use crate::models::logs::FAILED_SYNC_DELAY;
 use crate::models::topics::STABLE;
 use crate::offline::{entries, segments};
@@ -32,16 +34,20 @@ impl Actors<'_> {
                     process.note("* a rare sync will fail");
                     process.world().aims().set_random(Some(Aim::at_rare_sync(below(3), VARIANTS[0])));
                 }
+                IoErrors if self.has_successor && one_in(4) => {
+                    process.note("* a rare operation will fail");
+                    process.world().aims().set_random(Some(Aim::at_rare_operation(below(3))));
+                }
                 IoErrors if self.has_successor && one_in(2) => self.inject(choose_io_error()),
                 IoErrors if self.has_successor => {
-                    let parts = partitions(process);
-                    let part = parts.get(below(2 * parts.len() + 1)).cloned();
+                    let part = choose_partition(process).filter(|_| !one_in(4));
                     process.note(format!("* the next sync of a segment in {part:?} will fail"));
                     process.traps().aimed_fault = Some((OperationKind::Sync, part, Fault::of(OperationKind::Sync)));
                 }
                 TransientErrors => self.inject(choose_transient_error()),
                 FullDisk => {
                     process.note("* the disk is full");
+                    process.faults().on_full_disk();
                     disk.set_capacity(Some(disk.used_bytes() + pick(&[0, 100, 3000])));
                 }
                 SlowSyncs => process.traps().sync_time = Some(millis(&[10, 50])),
@@ -96,6 +102,13 @@ pub(super) fn choose_io_error() -> Fault {
     }
 }
 
+/// Returns a fault for the next operation of a kind other than a sync.
+pub(crate) fn choose_error_of(kind: OperationKind) -> Fault {
+    let errno = if one_in(3) { pick(&[EIO, EIO, EACCES, EROFS]) } else { pick(TRANSIENT_ERRNOS) };
+    let fault = Fault::of(kind).errno(errno);
+    if kind == OperationKind::Write && one_in(2) { fault.written(pick(&[0, 1, 61, usize::MAX])) } else { fault }
+}
+
 /// Returns a fault that must neither lose a record nor need a restart.
 fn choose_transient_error() -> Fault {
     use OperationKind::{Create, Open, Write};
@@ -115,16 +128,22 @@ pub(crate) fn stop(process: &Process) {
     process.traps().sync_time = None;
 }
 
-/// Returns all partitions that have a directory, including internal ones.
-fn partitions(process: &Process) -> Vec<Part> {
+/// Chooses a partition that has a directory. Each kind of topic is equally likely, however many partitions it has.
+fn choose_partition(process: &Process) -> Option<Part> {
     let paths = entries(&process.data).into_iter().filter(|path| !path.to_str().unwrap().ends_with("-delete"));
-    paths.map(|path| Part::of(&path, &process.data)).filter(|part| matches!(part, Part::Partition(..))).collect()
+    let mut by_kind = BTreeMap::<Target, Vec<Part>>::new();
+    for part in paths.map(|path| Part::of(&path, &process.data)) {
+        if let Part::Partition(topic, _) = &part {
+            by_kind.entry(Target::of_topic(topic)).or_default().push(part);
+        }
+    }
+    let parts = by_kind.values().nth(below(by_kind.len().max(1)))?;
+    Some(parts[below(parts.len())].clone())
 }
 
 /// Makes the kernel fail to write back the last segment of a partition, if that has unsynced data. Its process has ended.
 pub(crate) fn fail_write_back(process: &Process) {
-    let parts = partitions(process);
-    if let Some(part @ Part::Partition(topic, number)) = parts.get(below(parts.len().max(1)))
+    if let Some(part @ Part::Partition(topic, number)) = &choose_partition(process)
         && let Some(segment) = segments(&process.data.join(format!("{topic}-{number}"))).last()
         && process.disk.history().iter().rfind(|it| it.path == segment).is_some_and(|it| WRITES.contains(&it.kind))
     {
@@ -136,8 +155,7 @@ pub(crate) fn fail_write_back(process: &Process) {
 }
 
 pub(crate) fn make_partition_unreadable(process: &Process) {
-    let parts = partitions(process);
-    if let Some(part @ Part::Partition(topic, number)) = parts.get(below(parts.len().max(1))) {
+    if let Some(part @ Part::Partition(topic, number)) = &choose_partition(process) {
         process.note(format!("* {topic}-{number} is unreadable"));
         process.faults().set_unreadable(part.clone(), process.models().logs.has_transactional_offsets());
         process.disk.make_unreadable(process.data.join(format!("{topic}-{number}"))).unwrap();

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use thalweg::scheduler::thread;
+use thalweg::simulation::Background;
 use thalweg::{FetchOptions, TopicPartition};
 
 use super::Actors;
 use super::jobs::QUEUE;
 use super::readers::read_to_end;
+use crate::history::LATENESS_MAX;
 use crate::models::faults::Need;
 use crate::models::misses::check_misses_are_possible;
 use crate::models::read::{Batch, Read};
@@ -46,6 +48,7 @@ impl Actors<'_> {
         for round in (0_u32..).take_while(|_| process.phase() < Phase::Closing) {
             self.inspect_replica();
             self.check_store_bound();
+            self.places().for_each(|place| _ = self.inspect_syncs(place));
             if round % 2 == 0 && process.plan.has_any(&[Feature::Retention, Feature::Compaction, Feature::StoreLimit]) {
                 self.inspect_retention();
             }
@@ -71,6 +74,13 @@ impl Actors<'_> {
             }
             thread::sleep(if is_quiet { QUIET_TIME } else { Duration::from_millis(250) });
         }
+    }
+
+    fn inspect_syncs(&self, place: Place) -> Option<()> {
+        let (log, now) = (self.broker.partition(&partition_name(place)).ok()?, self.process.now());
+        let durable_end = Background::of(self.broker).durable_end_offset(&log);
+        (self.process.phase() < Phase::Closing)
+            .then(|| self.process.models().logs.check_is_synced(place, durable_end, now))
     }
 
     fn inspect_replica(&self) -> Option<()> {
@@ -119,7 +129,7 @@ impl Actors<'_> {
         let has_waste = plan.segment_bytes < oldest.len() as u64 && oldest.next_offset() <= finished_below;
         let may_keep_job = self.process.models().jobs.may_keep_finished_job();
         let (oldest, bound) =
-            ((has_waste && !may_keep_job).then_some(start), plan.retention_interval + Duration::from_secs(3));
+            ((has_waste && !may_keep_job).then_some(start), plan.times.retention_interval + LATENESS_MAX);
         assert!(!self.is_overdue(Waste::FinishedJobs, oldest, Need::Queue, bound), "finished jobs keep their space");
         Some(())
     }

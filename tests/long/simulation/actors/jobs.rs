@@ -5,27 +5,23 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
-use thalweg::queue::ShareConsumerConfig;
-use thalweg::queue::{DeadLetter, JobId, JobState, JobStatus, Priority, Queue, QueueConfig, Recurrence};
+use thalweg::queue::{DeadLetter, JobId, JobState, JobStatus, Priority, Queue, Recurrence};
 use thalweg::scheduler::thread;
-use thalweg::{CleanupPolicy, Error, ErrorKind, FetchOptions, TopicConfig, TopicPartition};
+use thalweg::{Error, ErrorKind, FetchOptions, TopicPartition};
 
 use super::Actors;
 use super::operator::is_missing_topic;
 use crate::executor::{block_on, timeout};
-use crate::history::Moment;
+use crate::history::{Moment, STEP_TIME_MAX};
 use crate::known_faults::KnownFault;
 use crate::models::Span;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::models::jobs::recurring::RECURRENCE_MS;
-use crate::models::jobs::{
-    CANCEL_GRACE, JOB_TIMEOUT, JobKey, JobOptions, RAISED_JOB_TIMEOUT, RATE_BURST, RETRY_BACKOFF, RETRY_BACKOFF_MAX,
-    SHORT_OUTCOME_RETENTION, STARTS_PER_SECOND,
-};
-use crate::models::topics::FLUSH_INTERVAL;
+use crate::models::jobs::{JobKey, JobOptions, RAISED_JOB_TIMEOUT};
 use crate::plan::Feature::{self, *};
 use crate::random::{below, millis, one_in, pick, recent_index};
+use crate::settings::choose_retry_backoff;
 
 pub(crate) const QUEUE: &str = "jobs";
 const ENTRY: &str = "tick";
@@ -59,37 +55,14 @@ impl Actors<'_> {
         self.process.try_call(Need::Queue, what, |error| self.is_refusal_of_job(error), call)?.ok()
     }
 
-    fn queue_config(&self) -> QueueConfig {
-        let plan = &self.process.plan;
-        let topic = TopicConfig::new()
-            .internal_segment_bytes(plan.segment_bytes)
-            .preallocate(one_in(4))
-            .flush_interval(FLUSH_INTERVAL);
-        let topic = topic.retention(Some(Duration::ZERO)).cleanup_policy(if plan.has(CompactedQueue) {
-            if plan.has(Purge) { CleanupPolicy::CompactAndDelete } else { CleanupPolicy::Compact }
-        } else {
-            CleanupPolicy::Delete
-        });
-        let mut config = QueueConfig::new()
-            .group(
-                ShareConsumerConfig::new()
-                    .share_partition_max_record_locks(plan.record_locks)
-                    .share_retry_backoff_max(RETRY_BACKOFF_MAX),
-            )
-            .topic(topic)
-            .durability(plan.queue_durability)
-            .max_attempts(plan.max_attempts as i32)
-            .retry_backoff(RETRY_BACKOFF)
-            .job_timeout(JOB_TIMEOUT)
-            .cancel_grace(CANCEL_GRACE)
-            .max_unique_keys(plan.unique_keys_max);
-        if plan.has(KeyLimit) {
-            config = config.concurrency_per_key(plan.jobs_per_key);
-        }
-        if plan.has(RateLimit) {
-            config = config.rate_limit(STARTS_PER_SECOND, SECOND).rate_limit_burst(RATE_BURST);
-        }
-        if plan.has(ShortRetention) { config.outcome_retention(SHORT_OUTCOME_RETENTION) } else { config }
+    /// Opens a handle of the queue, whose settings replace the stored ones.
+    fn open_handle(&self, what: &str, job_timeout: Duration) -> Option<Queue> {
+        let (process, start, backoff) = (self.process, self.process.now(), choose_retry_backoff());
+        process.models().jobs.retry_backoffs().begin_write(backoff, start);
+        let open = || self.broker.queue_with(QUEUE, process.plan.queue_config(backoff, job_timeout));
+        let queue = process.open(Need::Queue, &format!("{what} with a backoff of {backoff:?}"), open)?;
+        process.models().jobs.retry_backoffs().confirm_write(start, process.now());
+        Some(queue)
     }
 
     fn delete_queue(&self) -> thalweg::Result<()> {
@@ -127,8 +100,8 @@ impl Actors<'_> {
                 process.models().jobs.end_removal(process.now());
             }
         }
-        let queue =
-            process.open(Need::Queue, "open the queue", || self.broker.queue_with(QUEUE, self.queue_config()))?;
+        let queue = self.open_handle("open the queue", plan.times.job_timeout)?;
+        process.models().jobs.on_open(process.now());
         if plan.has(Recurring) {
             let payload = process.models().jobs.declare_recurring(process.started_at);
             let recurrence = Recurrence::cron("*/2 * * * * *").missed_runs(plan.missed_runs);
@@ -152,7 +125,19 @@ impl Actors<'_> {
         let is_possible = process.models().jobs.pauses().possible_values(|at| at < start).any(|it| it == is_paused);
         assert!(is_possible, "D32: the pause of the queue is {is_paused}");
         let ids = process.models().jobs.ids();
-        ids.into_iter().try_for_each(|job| self.ask(queue, job).map(drop))
+        ids.into_iter().try_for_each(|job| self.ask(queue, job).map(drop))?;
+        self.audit_letters()
+    }
+
+    /// Checks that each dead job has its letter, or gets it soon. Only a full store may hold a letter back (D24).
+    fn audit_letters(&self) -> Option<()> {
+        let process = self.process;
+        let find = |letters: &[DeadLetter]| process.models().jobs.find_job_without_letter(letters, true);
+        find(&[]).filter(|_| !self.has_store_limit() && !process.models().jobs.is_being_deleted())?;
+        let find = || find(&process.open(Need::Queue, "read the dead letters", || self.broker.dead_letters(QUEUE))?);
+        find()?;
+        thread::sleep(STEP_TIME_MAX);
+        panic!("D24: job#{} is dead, but has no dead letter", find()?)
     }
 
     pub(super) fn push_and_ask(&self, _: usize) {
@@ -166,7 +151,10 @@ impl Actors<'_> {
             if process.plan.sometimes(Cancellation, 4) {
                 process.models().jobs.begin_cancel(number);
                 let cancel = || if one_in(3) { block_on(queue.cancel_async(id)) } else { queue.cancel(id) };
-                let status = self.call_queue(format!("cancel job#{number}"), cancel)?;
+                let Some(status) = self.call_queue(format!("cancel job#{number}"), cancel) else {
+                    process.models().jobs.on_failed_cancel(number);
+                    return None;
+                };
                 process.models().jobs.check_cancellation(number, &status, start, process.now());
             } else if process.plan.sometimes(RunNow, 3) {
                 self.run_now(queue, (number, id))?;
@@ -226,7 +214,7 @@ impl Actors<'_> {
                     _ => JobKey::Replace(below(2)),
                 },
             ),
-            record_key: (plan.has(CompactedQueue) || one_in(2)).then(|| below(2)),
+            record_key: (plan.has_any(&[CompactedQueue, PollingJobs]) || one_in(2)).then(|| below(2)),
             priority: if plan.has(Priorities) {
                 pick(&[Priority::High, Priority::Normal, Priority::Low])
             } else {
@@ -311,10 +299,11 @@ impl Actors<'_> {
             }
             NewTimeouts => {
                 process.models().jobs.begin_raising_timeout(process.now());
-                process.open(Need::Queue, "* raise the job timeout", || {
-                    self.broker.queue_with(QUEUE, self.queue_config().job_timeout(RAISED_JOB_TIMEOUT))
-                })?;
+                self.open_handle("* raise the job timeout", RAISED_JOB_TIMEOUT)?;
                 process.models().jobs.confirm_raised_timeout(process.now());
+            }
+            NewBackoffs if !process.plan.has(NewTimeouts) => {
+                self.open_handle("open another handle", process.plan.times.job_timeout)?;
             }
             Purge if one_in(3) => {
                 let log = self.broker.partition(&TopicPartition::new(QUEUE, 0)).ok()?;

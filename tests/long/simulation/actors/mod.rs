@@ -16,6 +16,7 @@ mod prompt_syncs;
 pub(crate) mod readers;
 pub(crate) mod replica;
 mod schedule;
+mod shares;
 mod store_limit;
 mod transactions;
 mod workers;
@@ -74,7 +75,7 @@ impl<'a> Actors<'a> {
             actors.audit_copies();
             actors.audit_buffers();
             actors.repeat_batch_of_earlier_process();
-            actors.producer = actors.open_producer(&[]);
+            actors.producer = actors.open_producer(process.plan.producer_config(&[]));
         }
         if process.plan.has_jobs {
             actors.queue = actors.open_queue();
@@ -85,6 +86,9 @@ impl<'a> Actors<'a> {
     /// Audits what [`prepare`](Self::prepare) leaves to the actors.
     pub(crate) fn audit_all(&self) {
         self.queue.as_ref().and_then(|queue| self.audit_queue(queue));
+        if self.process.plan.has(Feature::ShareConsumers) {
+            self.audit_shares();
+        }
         if self.process.plan.has(Feature::ScheduledRecords) {
             self.read_delivered();
         }
@@ -100,17 +104,19 @@ impl<'a> Actors<'a> {
         };
         let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
         let has_buffers = plan.has_any(&[Feature::Releases, Feature::RetentionGroups]);
-        if has_queue && self.has_store_limit() {
+        if has_queue && (self.lacks_room_for_job(self.bytes_at_open) || self.may_lack_room_for_job()) {
             // The calls since the open can have taken seconds, in which no inspector has watched the store.
             self.process.models().jobs.on_full_store(self.process.now());
         }
         spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
         spawn("copier", 2, plan.has(Feature::Pipeline), Self::copy_records);
+        spawn("sharer", 2, plan.has(Feature::ShareConsumers), Self::share);
         spawn("worker", 2, has_queue, Self::work);
         spawn("inspector", 1, true, Self::inspect);
         let load = [
             spawn("producer", 4, can_send, Self::produce),
             spawn("appender", 1, plan.has(Feature::RepeatedBatches), Self::append_batches),
+            spawn("flooder", 1, can_send && plan.has(Feature::Floods), Self::flood),
             spawn("txn", 2, plan.has(Feature::Transactions), Self::transact),
             spawn("fetcher", 3, plan.has(Feature::Fetches), Self::fetch),
             spawn("poller", 2, plan.has(Feature::Polls), Self::poll_and_seek),
@@ -182,11 +188,15 @@ impl<'a> Actors<'a> {
             self.create_topics();
             self.check_appends_resume(producer);
             self.check_records_leave_with_next_sync();
+            self.append_during_retention();
+            self.check_transaction_timeout();
             self.audit_logs();
             self.settle_group();
+            self.settle_shares();
             self.settle_copies();
             self.settle_buffers();
             self.settle_schedule();
+            self.check_deletion_makes_room();
         }
         if self.queue.is_some() {
             self.settle_queue();

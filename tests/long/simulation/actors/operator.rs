@@ -1,24 +1,22 @@
 //! The operator, who creates, alters, deletes, purges, resets, compacts and backs up.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
-use thalweg::scheduler::thread;
-use thalweg::{CleanupPolicy, Compression, Durability, Error, ErrorKind};
+use thalweg::scheduler::{reach, thread};
+use thalweg::{Durability, Error, ErrorKind};
 
 use super::Actors;
 use super::consumers::GROUP;
+use crate::history::LATENESS_MAX;
 use crate::models::Span;
 use crate::models::faults::Need;
 use crate::models::topics::{CHANGING, COPIES, Place, SCHEDULE_TARGET, STABLE, Settings, TOPICS, partition_name};
 use crate::offline;
 use crate::plan::Feature::{self, *};
 use crate::process::{Phase, lock};
-use crate::random::{below, millis, one_in, pick};
-
-/// The free time by which an open may exceed `lock.timeout.ms`.
-const LOCK_SLACK: Duration = Duration::from_millis(250);
+use crate::random::{below, one_in, pick};
+use crate::settings::value_of;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -36,6 +34,7 @@ const TASKS: &[Feature] = &[
     Pause,
     Triggers,
     NewTimeouts,
+    NewBackoffs,
     Purge,
     CompactedQueue,
     DeletedQueue,
@@ -63,30 +62,6 @@ impl Actors<'_> {
         if self.process.plan.has(Contention) && !one_in(16) { (CHANGING, 0) } else { self.random_place_in(below(2)) }
     }
 
-    pub(super) fn random_settings(&self, topic: usize) -> Settings {
-        let (plan, is_changing) = (&self.process.plan, topic == CHANGING);
-        let (has_retention, has_expiry) = (is_changing && plan.has(Retention), is_changing && plan.has(Expiry));
-        Settings {
-            durability: plan.topic_durability[usize::from(is_changing)],
-            flushes_each_record: one_in(3),
-            policy: match is_changing {
-                true if plan.has(Compaction) && has_retention => CleanupPolicy::CompactAndDelete,
-                true if plan.has(Compaction) => CleanupPolicy::Compact,
-                false if plan.has(StoreLimit) => CleanupPolicy::Keep,
-                _ => CleanupPolicy::Delete,
-            },
-            segment_bytes: plan.segment_bytes,
-            preallocates: one_in(4),
-            index_interval_bytes: pick(&[0, 100, 4096]),
-            compression: one_in(8).then(|| pick(&[Compression::Gzip, Compression::Lz4])),
-            max_message_bytes: pick(&[3000, 1 << 20, 1 << 20]),
-            retention_bytes: (has_retention && (!has_expiry || one_in(2))).then(|| pick(&[1500, 1500, 4000])),
-            retention: (has_retention && has_expiry).then(|| millis(&[2000, 4000])),
-            min_compaction_lag: if has_expiry { Duration::ZERO } else { millis(&[0, 0, 1000]) },
-            has_expiry,
-        }
-    }
-
     /// Checks which topics earlier processes have left.
     pub(super) fn audit_topics(&self) {
         let process = self.process;
@@ -109,7 +84,7 @@ impl Actors<'_> {
     pub(super) fn create_topics(&self) {
         let (process, plan) = (self.process, &self.process.plan);
         for topic in self.missing_topics() {
-            let (name, settings) = (TOPICS[topic], self.random_settings(topic));
+            let (name, settings) = (TOPICS[topic], plan.topic_settings(topic));
             let partitions = if matches!(topic, STABLE | CHANGING) { plan.partitions } else { 1 };
             process.models().fetches.forget(topic);
             self.write_settings(topic, settings, "create", || {
@@ -141,7 +116,11 @@ impl Actors<'_> {
             let task = process.plan.pick(TASKS)?;
             // Only a change that is alone in its point shows whether the replica notices it.
             let is_isolated = process.plan.sometimes(Replica, 3) && self.flush_once(FLUSH_TIMEOUT).is_some();
-            self.perform(task, maintains)?;
+            if process.plan.has_logs && !is_isolated && one_in(4) {
+                self.beside_appender(None, || self.perform(task, maintains))?;
+            } else {
+                self.perform(task, maintains)?;
+            }
             if is_isolated {
                 self.flush_once(FLUSH_TIMEOUT)?;
                 process.world().branches().on_rare_event(&format!("a point of {task:?}"), LostMachines);
@@ -161,7 +140,7 @@ impl Actors<'_> {
                 process.models().space.on_enforcement(process.now());
                 process.call(Need::Everything, "enforce retention", || broker.enforce_retention()).map(drop)
             }
-            DeletedRecords => self.delete_records(),
+            DeletedRecords => self.delete_records(self.random_place_in(STABLE), below(pick(&[1, 8, 8]))),
             DeletedTopics => (0..=below(3)).try_for_each(|_| self.recreate_topic()),
             AlteredTopics => self.alter_topic(below(2)),
             AddedPartitions => self.add_partition(),
@@ -172,11 +151,27 @@ impl Actors<'_> {
         }
     }
 
-    fn delete_records(&self) -> Option<()> {
-        let (process, place) = (self.process, self.random_place_in(STABLE));
+    /// Lets the whole second topic expire, and applies its retention while records arrive. The load leaves no log idle for so long.
+    pub(super) fn append_during_retention(&self) -> Option<()> {
+        let (process, place) = (self.process, self.random_place_in(CHANGING));
+        let retention = self.broker.topic(TOPICS[CHANGING]).ok()?.config().get_retention()?;
+        for _ in 0..4 {
+            self.send_and_confirm(place)?;
+            thread::sleep(retention + LATENESS_MAX);
+            process.models().space.on_enforcement(process.now());
+            let enforce = || process.call(Need::Everything, "enforce retention", || self.broker.enforce_retention());
+            self.beside_appender(Some(place), enforce)?;
+            self.inspect_retention();
+            reach("an expired log gets a record during its retention");
+        }
+        Some(())
+    }
+
+    /// Deletes the records of a log, except for those at its last `kept` offsets.
+    pub(super) fn delete_records(&self, place: Place, kept: usize) -> Option<()> {
+        let process = self.process;
         let log = self.broker.partition(&partition_name(place)).ok()?;
-        let (before, start) =
-            ((log.high_watermark().ok()? - below(8) as i64).max(log.log_start().ok()?), process.now());
+        let (before, start) = ((log.high_watermark().ok()? - kept as i64).max(log.log_start().ok()?), process.now());
         process.models().logs.log_start(place).begin_write(before, start);
         let what = format!("delete the records of log#{} before {before}", place.1);
         process.call(Need::Append(place), what, || log.delete_records(before))?;
@@ -206,7 +201,7 @@ impl Actors<'_> {
 
     fn alter_topic(&self, topic: usize) -> Option<()> {
         self.broker.topic(TOPICS[topic]).ok()?;
-        let settings = self.random_settings(topic);
+        let settings = self.process.plan.topic_settings(topic);
         let durability = pick(&[settings.durability, Durability::Fsync, Durability::Fsync, Durability::Interval]);
         let settings = Settings { durability, segment_bytes: pick(&[1024, settings.segment_bytes]), ..settings };
         self.append_and_read(topic); // an idle log has nothing that could keep the old settings
@@ -253,29 +248,24 @@ impl Actors<'_> {
     fn open_second_broker(&self) -> Option<()> {
         let process = self.process;
         let is_locked = |error: &Error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. });
-        let (start, timeout) = (process.now(), millis(&[0, 0, 300]));
-        let config = process.plan.broker_config(false).lock_timeout(timeout);
+        let config = process.plan.broker_config(false);
+        let timeout = Duration::from_millis(value_of("lock.timeout.ms", &config.to_properties()));
+        let start = process.now();
         let open = || process.disk.open_broker(&process.data, config).map(drop);
         (process.phase() == Phase::Running && !self.has_successor).then_some(())?; // a close would release the lock meanwhile
         let opened = process.try_call(Need::Everything, "open a second broker", is_locked, open)?;
         let (error, now) = (opened.expect_err("D18: a second broker has opened the directory"), process.now());
-        let is_punctual = start.time + timeout <= now.time && now.free_since(start) < timeout + LOCK_SLACK;
+        let is_punctual = start.time + timeout <= now.time && now.free_since(start) < timeout + LATENESS_MAX;
         assert!(is_punctual || !is_locked(&error), "an open has not waited for lock.timeout.ms");
         Some(())
     }
 
     fn back_up(&self) -> Option<()> {
-        let (process, is_running) = (self.process, Mutex::new(true));
+        let process = self.process;
         let (path, start) = (process.new_directory("backup"), process.now());
         process.begin_backup(path.clone());
-        let end = thread::scope(|scope| {
-            if process.plan.has_logs {
-                scope.spawn(|| self.append_in_turn(|| *lock(&is_running)));
-            }
-            let backup = process.open(Need::Everything, "* back up", || self.broker.checkpoint(&path));
-            *lock(&is_running) = false;
-            backup.map(|_| process.now())
-        })?;
+        let back_up = || process.open(Need::Everything, "* back up", || self.broker.checkpoint(&path));
+        let end = self.beside_appender(None, || back_up().map(|_| process.now()))?;
         offline::check_copy(process, &path, Span { start, end });
         process.keep_backup(path, Span { start, end });
         Some(())

@@ -11,9 +11,10 @@ use thalweg::{
 };
 
 use super::Actors;
+use super::store_limit::is_store_full;
+use crate::allowances::Allowance;
 use crate::history::Moment;
 use crate::models::faults::Need;
-use crate::models::groups::OFFSET_RETENTION;
 use crate::models::read::Seen;
 use crate::models::topics::{COPIES, STABLE, TOPICS};
 use crate::plan::Feature;
@@ -21,6 +22,8 @@ use crate::process::Phase;
 use crate::random::{millis, one_in, pick};
 
 const GROUP: &str = "copiers";
+
+const COPY_BYTES_MAX: usize = 100;
 
 /// The numbers of the records of a poll, and the offsets that follow them.
 type Polled = (Vec<usize>, Vec<(TopicPartition, OffsetAndMetadata)>);
@@ -48,9 +51,9 @@ impl Actors<'_> {
                 || match error.kind() {
                     ErrorKind::CommitFailed { .. } | ErrorKind::RebalanceInProgress { .. } => true,
                     ErrorKind::GroupMaxSizeReached { .. } => process.plan.group_size_max == 2,
-                    ErrorKind::StoreFull { .. } => self.has_store_limit(),
+                    ErrorKind::StoreFull { .. } => is_store_full(error, COPY_BYTES_MAX),
                     ErrorKind::TransactionAbortable { .. } => {
-                        self.has_store_limit() || process.clock().has_jumped_forward_since(since)
+                        self.may_lack_room_for_copies() || process.clock().has_jumped_forward_since(since)
                     }
                     _ => false,
                 }
@@ -82,7 +85,7 @@ impl Actors<'_> {
 
     fn copy_until_error(&self, id: &str) -> Option<()> {
         let (process, since) = (self.process, self.process.now());
-        let producer = self.open_producer(&[("transactional.id", id)])?;
+        let producer = self.open_producer(process.plan.producer_config(&[("transactional.id", id)]))?;
         self.call_in_loop(since, "initialize the copier", || producer.init_transactions())?;
         let (mut consumer, mut early) = (self.open_copier(since)?, None);
         while process.phase() < Phase::Closing {
@@ -130,10 +133,15 @@ impl Actors<'_> {
         for copy in self.read_whole_log((COPIES, 0), true)?.records {
             let Some(first) = copied.insert(copy.number, copy.timestamp) else { continue };
             // The loop starts again from the beginning once its offsets have expired.
-            let may_be_old = OFFSET_RETENTION.as_millis() / 2 < first.abs_diff(copy.timestamp).into()
+            let may_be_old = process.plan.times.offset_retention.as_millis() / 2
+                < first.abs_diff(copy.timestamp).into()
                 || process.clock().has_jumped_since(Moment::default());
             let may_repeat = process.plan.has(Feature::ShortOffsetRetention) && may_be_old;
-            assert!(may_repeat, "D25: record#{} was copied twice", copy.number);
+            assert!(
+                Allowance::CopyAfterExpiredOffset.applies(may_repeat),
+                "D25: record#{} was copied twice",
+                copy.number
+            );
         }
         Some(copied.into_keys().collect())
     }

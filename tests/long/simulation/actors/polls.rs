@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thalweg::scheduler::reach;
-use thalweg::{Consumer, ConsumerConfig, Error, ErrorKind, Offset, OffsetAndMetadata, TopicPartition};
+use thalweg::{Consumer, Error, ErrorKind, Offset, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
-use super::readers::{isolation_level, read_to_end};
+use super::readers::read_to_end;
 use crate::executor::block_on;
 use crate::history::Moment;
 use crate::models::Span;
@@ -18,8 +18,7 @@ use crate::models::read::{Read, Seen};
 use crate::models::topics::{STABLE, partition_name};
 use crate::process::{Phase, lock};
 use crate::random::{below, millis, one_in, pick};
-
-pub(super) const API_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::settings::value_of;
 
 /// The assigned partitions of a consumer, each with the offset from which it must continue if that is known.
 pub(super) type Positions = Arc<Mutex<BTreeMap<i32, Option<Offset>>>>;
@@ -42,18 +41,12 @@ pub(super) struct Poller {
 type Polled = (Vec<Read>, Vec<(TopicPartition, OffsetAndMetadata)>);
 
 impl Actors<'_> {
-    pub(super) fn open_poller(&self, need: Need, settings: &[(&str, &str)]) -> Option<Poller> {
-        let (limits, is_committed_only, records_max) = (self.random_limits(), one_in(2), pick(&[2, 500, 500]));
-        let common = [("auto.offset.reset", "earliest"), ("enable.auto.commit", "false")];
-        let config = ConsumerConfig::from_properties(common.iter().chain(settings).copied())
-            .unwrap()
-            .isolation_level(isolation_level(is_committed_only))
-            .default_api_timeout(API_TIMEOUT)
-            .max_poll_records(records_max)
-            .fetch_min_bytes(limits.min_bytes)
-            .fetch_max_bytes(limits.max_bytes)
-            .max_partition_fetch_bytes(limits.max_partition_bytes)
-            .fetch_max_wait(limits.max_wait);
+    pub(super) fn open_poller(&self, need: Need, settings: Vec<(&'static str, String)>) -> Option<Poller> {
+        let limits = self.process.plan.fetch_limits();
+        let config = self.process.plan.consumer_config(&limits, settings);
+        let properties = config.to_properties();
+        let is_committed_only = value_of::<String>("isolation.level", &properties) == "read_committed";
+        let records_max = value_of("max.poll.records", &properties);
         let what = format!("open a consumer of {records_max} records with {limits:?}");
         let consumer = self.process.open(need, &what, || self.broker.consumer(config))?;
         let (limits, positions, opened) = (self.with_limit_of_broker(limits), Positions::default(), self.process.now());
@@ -157,7 +150,7 @@ impl Actors<'_> {
 
     pub(super) fn poll_and_seek(&self, _: usize) {
         self.repeat(|| {
-            let (process, mut poller) = (self.process, self.open_poller(Need::Nothing, &[])?);
+            let (process, mut poller) = (self.process, self.open_poller(Need::Nothing, Vec::new())?);
             let places: Vec<_> =
                 self.places().filter(|place| place.0 == STABLE && (place.1 == 0 || one_in(2))).collect();
             let names: Vec<_> = places.iter().map(|place| partition_name(*place)).collect();

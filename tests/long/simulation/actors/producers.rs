@@ -9,25 +9,23 @@ use thalweg::{Ack, Acks, Durability, Error, ErrorKind, Producer, ProducerConfig,
 
 use super::Actors;
 use super::operator::is_missing_topic;
+use super::store_limit::is_store_full;
 use super::transactions::OpenTransaction;
+use crate::allowances::Allowance;
 use crate::executor::block_on;
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::models::Span;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
 use crate::models::logs::Sent;
 use crate::models::read::NUMBER_HEADER;
 use crate::models::topics::{CHANGING, Place, TOPICS};
-use crate::plan::Feature;
+use crate::plan::{Feature, Plan};
 use crate::process::{Phase, Process, lock};
 use crate::random::{below, one_in, pick};
 
-const LINGER_MAX: Duration = Duration::from_millis(200);
-pub(super) const MAX_BLOCK: Duration = Duration::from_secs(10);
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The free time by which a producer may exceed its limits. It checks for expired batches once a second.
-const SLACK: Duration = Duration::from_millis(1100);
+/// The free time for which a sender may compact a log before a full store refuses its record.
+const COMPACTION_TIME: Duration = Duration::from_secs(1);
 
 /// The records of one thread whose callbacks have not run yet.
 type PendingCallbacks = Mutex<BTreeSet<(Place, usize)>>;
@@ -45,7 +43,7 @@ pub(super) struct Sender<'a> {
 /// A record whose result has not been seen yet.
 #[derive(Clone, Copy)]
 pub(super) struct Unconfirmed {
-    number: usize,
+    pub(super) number: usize,
     place: Place,
     acks: Acks,
     requested: Durability,
@@ -53,6 +51,7 @@ pub(super) struct Unconfirmed {
     /// When `send` has returned.
     accepted_at: Moment,
     is_large: bool,
+    bytes_max: usize,
     transaction: Option<OpenTransaction>,
 }
 
@@ -64,7 +63,7 @@ impl Unconfirmed {
             || self.transaction.is_some_and(|transaction| transaction.is_expected(process, error))
             || match error.kind() {
                 ErrorKind::RecordTooLarge { size, limit } => self.is_large && limit < size && *limit < 32_000,
-                ErrorKind::StoreFull { .. } => process.plan.store_bytes_max.is_some(),
+                ErrorKind::StoreFull { .. } => is_store_full(error, self.bytes_max),
                 ErrorKind::Timeout { .. } => may_lack_topic(),
                 kind => is_missing_topic(kind) && may_lack_topic(),
             }
@@ -111,9 +110,15 @@ impl Unconfirmed {
             };
             assert!(earlier.is_none_or(may_lack_topic), "the callback of record#{number} overtakes an earlier one");
             let is_delayed = process.is_disturbed(Need::Everything, self.sent_at) || may_lack_topic(number);
-            let limit = if is_delayed { DELIVERY_TIMEOUT + SLACK } else { LINGER_MAX + LINGER_MAX / 4 };
-            let waited = process.now().free_since(self.accepted_at.max(registered));
-            assert!(waited < limit || Phase::Closing <= process.phase(), "record#{number} has waited for {waited:?}");
+            let (times, waited) = (process.plan.times, process.now().free_since(self.accepted_at.max(registered)));
+            // A producer looks for expired batches eight times per timeout.
+            let has_not_expired = waited < times.delivery_timeout * 9 / 8 + LATENESS_MAX;
+            assert!(
+                waited < times.linger_max + LATENESS_MAX
+                    || Phase::Closing <= process.phase()
+                    || Allowance::LateRecordAfterFault.applies(is_delayed && has_not_expired),
+                "record#{number} has waited for {waited:?}"
+            );
             self.confirm(&process, || result);
             lock(&pending).remove(&(place, number));
         });
@@ -143,19 +148,10 @@ fn unless_refused(ack: Ack) -> thalweg::Result<Ack> {
 }
 
 impl Actors<'_> {
-    pub(super) fn open_producer(&self, settings: &[(&str, &str)]) -> Option<Producer> {
-        let mut properties = vec![
-            ("batch.size", pick(&["0", "100", "500", "500"])),
-            ("buffer.memory", pick(&["2000", "1000000"])),
-            ("compression.type", pick(&["none", "none", "none", "lz4", "snappy", "gzip"])),
-            ("request.timeout.ms", "5000"),
-        ];
-        properties.extend(settings);
-        let linger = pick(&[None, None, Some(Duration::ZERO), Some(Duration::from_millis(5)), Some(LINGER_MAX)]);
-        let config = ProducerConfig::from_properties(properties.iter().copied()).unwrap();
-        let config = linger.into_iter().fold(config, ProducerConfig::linger);
-        let config = config.max_block(MAX_BLOCK).delivery_timeout(DELIVERY_TIMEOUT);
-        let what = format!("open a producer with {properties:?} that lingers for {linger:?}");
+    pub(super) fn open_producer(&self, config: ProducerConfig) -> Option<Producer> {
+        let defaults = ProducerConfig::new().to_properties();
+        let properties = Vec::from_iter(config.to_properties().into_iter().filter(|it| !defaults.contains(it)));
+        let what = format!("open a producer with {properties:?}");
         self.process.open(Need::Append((CHANGING, -1)), &what, || self.broker.producer(config))
     }
 
@@ -192,7 +188,9 @@ impl Actors<'_> {
         };
         let record = record.partition(place.1).durability(requested);
         let (sent_at, accepted_at, mut ack) = (sent.at, sent.at, None);
-        let unconfirmed = Unconfirmed { number, place, acks, requested, sent_at, accepted_at, is_large, transaction };
+        let bytes_max = sent.bytes_max();
+        let unconfirmed =
+            Unconfirmed { number, place, acks, requested, sent_at, accepted_at, is_large, bytes_max, transaction };
         let send = || if one_in(4) { block_on(producer.send_async(record)) } else { producer.send(record) };
         let what = format!("send record#{number} with {} and {:?} to {place:?}", sent.key, sent.padding);
         let result = process.try_call(
@@ -200,14 +198,22 @@ impl Actors<'_> {
             what,
             |error| unconfirmed.is_expected(process, error),
             || {
-                self.with_store_limit(place.0, sent.bytes_max(), value.is_none(), || {
+                self.with_store_limit(place.0, bytes_max, value.is_none(), || {
                     send().and_then(unless_refused).map(|sent| ack = Some(sent))
                 })
             },
         )?;
         let accepted_at = process.now();
-        assert!(accepted_at.free_since(sent.at) < MAX_BLOCK + SLACK, "record#{number} exceeds max.block.ms");
+        let (blocked, max_block) = (accepted_at.free_since(sent.at), plan.times.max_block);
+        let may_have_compacted = self.has_store_limit() && blocked < max_block + COMPACTION_TIME;
+        assert!(
+            blocked < max_block + LATENESS_MAX || Allowance::LateSendAfterCompaction.applies(may_have_compacted),
+            "record#{number} exceeds max.block.ms"
+        );
         if let Err(error) = result {
+            let has_waited = sent.at.time + max_block <= accepted_at.time;
+            let is_timeout = matches!(error.kind(), ErrorKind::BufferExhausted { .. } | ErrorKind::Timeout { .. });
+            assert!(has_waited || !is_timeout, "record#{number} fails before max.block.ms: {error}");
             matches!(error.kind(), ErrorKind::RecordTooLarge { .. }).then(|| reach("a record is too large"));
             process.models().logs.reject(number);
         }
@@ -234,8 +240,9 @@ impl Actors<'_> {
 
     pub(super) fn produce(&self, _: usize) {
         // Other threads of a shared producer can hide a lost wake-up.
-        let setting = one_in(2).then(|| pick(&[("acks", "0"), ("acks", "1"), ("enable.idempotence", "false")]));
-        let own = one_in(2).then(|| self.open_producer(setting.as_slice())).flatten();
+        let setting = one_in(2).then(Plan::weaker_producer_setting);
+        let own =
+            one_in(2).then(|| self.open_producer(self.process.plan.producer_config(setting.as_slice()))).flatten();
         let (process, producer) = (self.process, own.as_ref().or(self.producer.as_ref()).unwrap());
         let acks = match setting.filter(|_| own.is_some()) {
             Some(("acks", "0")) => Acks::None,

@@ -7,7 +7,7 @@ use thalweg::simulation::Background;
 use thalweg::{Acks, Durability, ProducerConfig};
 
 use super::Actors;
-use super::producers::{MAX_BLOCK, Sender};
+use super::producers::Sender;
 use crate::models::topics::{STABLE, TOPICS};
 use crate::random::{below, one_in};
 
@@ -22,7 +22,7 @@ impl Actors<'_> {
         let (process, background) = (self.process, Background::of(self.broker));
         let properties = self.broker.topic(TOPICS[STABLE]).ok()?.config().to_properties();
         let is_compressed = !properties.contains(&("compression.type", "producer".to_owned()));
-        let config = ProducerConfig::new().max_block(MAX_BLOCK);
+        let config = ProducerConfig::new().max_block(process.plan.times.max_block);
         let config = if is_compressed || one_in(4) { config.linger(Duration::ZERO) } else { config };
         let producer = self.broker.producer(config).unwrap();
         let sender = Sender { producer: &producer, acks: Acks::All, id: process.now(), transaction: None };

@@ -21,11 +21,11 @@ use crate::models::read::Read;
 use crate::models::topics::{CHANGING, Place, STABLE, partition_name};
 use crate::plan::Feature;
 use crate::process::Phase;
-use crate::random::{below, millis, one_in, pick};
+use crate::random::{below, one_in, pick};
 
 const FETCHES_WITHOUT_PAUSE_MAX: usize = 20;
 
-pub(super) fn isolation_level(is_committed_only: bool) -> IsolationLevel {
+fn isolation_level(is_committed_only: bool) -> IsolationLevel {
     if is_committed_only { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted }
 }
 
@@ -49,16 +49,6 @@ fn read_in_steps(log: &Partition, mut read: Read, mut before_fetch: impl FnMut()
 }
 
 impl Actors<'_> {
-    pub(super) fn random_limits(&self) -> Limits {
-        Limits {
-            min_bytes: pick(&[0, 1, 1, 1, 150, 500]),
-            max_bytes: pick(&[0, 200, 600, 1 << 20, 1 << 20]),
-            max_partition_bytes: pick(&[300, 1 << 20, 1 << 20]),
-            max_wait: millis(&[0, 300, 300, 2000]),
-            crosses_segments: self.process.plan.fetch_crosses_segments,
-        }
-    }
-
     /// Returns the limits that apply to a reader which asks for `limits`.
     pub(super) fn with_limit_of_broker(&self, limits: Limits) -> Limits {
         Limits { max_bytes: limits.max_bytes.min(self.process.plan.fetch_bytes_max), ..limits }
@@ -98,7 +88,7 @@ impl Actors<'_> {
 
     pub(super) fn fetch(&self, _: usize) {
         self.repeat(|| {
-            let (asked, is_committed_only, start) = (self.random_limits(), one_in(3), self.process.now());
+            let (asked, is_committed_only, start) = (self.process.plan.fetch_limits(), one_in(3), self.process.now());
             let mut places: Vec<_> = (0..pick(&[1, 1, 2, 4])).map(|_| self.random_place()).collect();
             places.sort_unstable();
             places.dedup();

@@ -9,12 +9,14 @@ use thalweg::{Error, ErrorKind};
 use super::Actors;
 use super::faults::choose_io_error;
 use super::inspector::size_of;
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::models::Span;
 use crate::models::faults::Need;
-use crate::models::replica::REPLICA_CLOSE_TIMEOUT;
 use crate::process::{Phase, lock};
 use crate::random::{below, millis, one_in, pick};
+
+/// How long a close waits for the requests of the replica's writer after its timeout.
+const WRITER_STOP_TIME: Duration = Duration::from_secs(1);
 
 impl Actors<'_> {
     pub(super) fn flush_replica(&self, _: usize) {
@@ -76,7 +78,8 @@ impl Actors<'_> {
         let start = self.process.now();
         let closed = self.broker.shutdown().inspect_err(|error| self.check_is_not_final(error));
         let waited = self.process.now().free_since(start);
-        let is_late = REPLICA_CLOSE_TIMEOUT + Duration::from_secs(2) < waited && self.process.phase() != Phase::Dead;
+        let is_late = self.process.plan.times.replica_close_timeout + WRITER_STOP_TIME + LATENESS_MAX < waited
+            && self.process.phase() != Phase::Dead;
         assert!(!is_late || self.process.faults().disturbs(Need::Everything, start), "a close has taken {waited:?}");
         match closed {
             Err(error) if self.is_replica_error_explained(&error, start) => Ok(()),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use thalweg::producer::ScheduledId;
-use thalweg::{Error, ErrorKind, FetchOptions, ProducerRecord, Result};
+use thalweg::{Error, FetchOptions, ProducerRecord, Result};
 
 use super::Actors;
+use super::store_limit::is_store_full;
 use crate::known_faults::KnownFault;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
@@ -20,6 +21,8 @@ const DELAY_MAX_MS: i64 = 5000;
 /// The most entries of one actor. With a lowered index, the wheel rereads its slot for every third entry, so a larger backlog would
 /// look like a busy loop.
 const ENTRIES_MAX_IF_LOWERED: usize = 200;
+
+const ENTRY_BYTES_MAX: usize = 200;
 
 const ENTRIES_PER_WAIT_MAX: usize = 12;
 
@@ -63,7 +66,7 @@ impl Actors<'_> {
             let acks = numbers.iter().map(schedule).collect::<Result<Vec<_>>>()?;
             acks.into_iter().map(|ack| ack.wait()).collect::<Result<Vec<_>>>()
         };
-        let is_full = |error: &Error| matches!(error.kind(), ErrorKind::StoreFull { .. }) && self.has_store_limit();
+        let is_full = |error: &Error| is_store_full(error, ENTRY_BYTES_MAX);
         let names = String::from_iter(numbers.iter().map(|number| format!(" entry#{number}")));
         let ids = process.try_call(Need::Schedule, format!("schedule{names}"), is_full, schedule_all)?.ok()?;
         numbers.iter().for_each(|number| process.models().schedule.acknowledge(*number, process.now()));

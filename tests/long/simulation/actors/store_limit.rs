@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thalweg::queue::{Delivery, End, Queue, QueueConfig};
-use thalweg::scheduler::{has_reached, reach};
+use thalweg::scheduler::reach;
 use thalweg::{Error, ErrorKind, TopicPartition};
 
 use super::Actors;
 use super::jobs::QUEUE;
+use crate::allowances::Allowance;
 use crate::models::faults::Need;
+use crate::models::has_reached_since;
 use crate::models::jobs::JobOptions;
 use crate::models::jobs::answers::failure_reason;
+use crate::models::topics::STABLE;
 use crate::plan::Feature;
 use crate::process::Phase;
 
@@ -19,14 +22,24 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 const OUTAGE_QUEUE: &str = "failing-jobs";
 const OUTAGE_JOBS_MAX: usize = 80;
+const FILLING_RECORDS_MAX: usize = 150;
 const WINDOWS_MAX: usize = 150;
 
 /// The most bytes of a job with its headers, and of the changes of state that it causes.
 const JOB_BYTES_MAX: u64 = 1000;
 
+/// The most bytes by which the engine overestimates a record that it has not encoded yet.
+const ESTIMATE_ERROR_MAX: u64 = 50;
+
 /// The bytes that a store may have beyond 1.25 times its limit, and the same in a run that lowers all of the reserves.
 const BOUND_CONSTANT: u64 = 2 << 20;
 const BOUND_CONSTANT_IF_LOWERED: u64 = 12 << 10;
+
+/// Returns whether `error` says that the store is full, and its numbers leave no room for a write of `bytes` bytes.
+pub(super) fn is_store_full(error: &Error, bytes: usize) -> bool {
+    let lacks_room = matches!(error.kind(), ErrorKind::StoreFull { used, limit } if *limit < used + bytes as u64 + ESTIMATE_ERROR_MAX);
+    Allowance::RefusalOfFullStore.applies(lacks_room)
+}
 
 impl Actors<'_> {
     pub(super) fn has_store_limit(&self) -> bool {
@@ -44,7 +57,9 @@ impl Actors<'_> {
         let (bytes, bound) = (self.broker.stats().bytes, self.bytes_at_open.max(limit + limit / 4) + constant);
         let is_excused = || process.is_disturbed(Need::Everything, process.start) || Phase::Closing <= process.phase();
         assert!(
-            bytes <= bound || bytes <= bound + 2 * self.bytes_of_live_group_state() || is_excused(),
+            bytes <= bound
+                || Allowance::BoundWithGroupState.applies(bytes <= bound + 2 * self.bytes_of_live_group_state())
+                || Allowance::BoundAfterFault.applies(is_excused()),
             "D41: a store with a limit of {limit} bytes has {bytes}: {:?}",
             self.topic_sizes()
         );
@@ -131,6 +146,16 @@ impl Actors<'_> {
         });
     }
 
+    /// Fills the store, and deletes nearly all of that right after a refusal. The next record must then fit, which every send checks.
+    pub(super) fn check_deletion_makes_room(&self) -> Option<()> {
+        let (plan, place) = (&self.process.plan, (STABLE, 0));
+        (self.has_store_limit() && plan.has(Feature::DeletedRecords) && plan.store_full_policy == "refuse")
+            .then_some(())?;
+        (0..FILLING_RECORDS_MAX).find(|_| self.send_and_confirm(place).is_none())?;
+        self.places().filter(|place| place.0 == STABLE).try_for_each(|place| self.delete_records(place, 1))?;
+        self.send_and_confirm(place).inspect(|()| reach("a deletion makes room at once"))
+    }
+
     /// Checks that a push of a handler was refused only beyond the reserve for such writes.
     pub(super) fn check_refusal_of_follow_up(&self, error: &Error) {
         if let ErrorKind::StoreFull { used, limit, .. } = error.kind() {
@@ -143,16 +168,20 @@ impl Actors<'_> {
         self.has_store_limit() && {
             let bytes = self.broker.stats().bytes;
             self.note_store_usage(bytes);
-            self.process.plan.store_bytes_max < Some(bytes + JOB_BYTES_MAX)
+            self.lacks_room_for_job(bytes)
         }
+    }
+
+    pub(super) fn lacks_room_for_job(&self, used: u64) -> bool {
+        self.store_limit().is_some_and(|limit| limit < used + JOB_BYTES_MAX)
     }
 
     /// Returns whether `error` says that the store is full, and its numbers show that.
     pub(super) fn is_refusal_of_job(&self, error: &Error) -> bool {
-        let ErrorKind::StoreFull { used, limit, .. } = error.kind() else { return false };
+        let ErrorKind::StoreFull { .. } = error.kind() else { return false };
         reach("a full store refuses a job");
         self.process.models().jobs.on_full_store(self.process.now());
-        self.has_store_limit() && *limit < used + JOB_BYTES_MAX
+        self.has_store_limit() && is_store_full(error, JOB_BYTES_MAX as usize)
     }
 
     /// Returns whether a call that brings the store to `bytes` may find it full, and tells the model that it may then evict.
@@ -188,13 +217,14 @@ impl Actors<'_> {
                 let fits_in_reserve =
                     || is_tombstone && (self.process.models().space.admit_tombstone(freed_bytes) || is_below_ceiling);
                 // Any write to a nearly empty topic may then be that of a handler.
-                let may_seem_follow_up = has_reached("a handler behind `take` finds the store full");
+                let may_seem_follow_up =
+                    has_reached_since("a handler behind `take` finds the store full", self.process.start);
                 assert!(
                     before.bytes.min(after.bytes) <= limit
-                        || has_freed
-                        || may_await_topic
+                        || Allowance::AdmissionAfterFreeing.applies(has_freed)
+                        || Allowance::AdmissionBeforeTopicExists.applies(may_await_topic)
                         || fits_in_reserve()
-                        || may_seem_follow_up,
+                        || Allowance::AdmissionAsFollowUp.applies(may_seem_follow_up),
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );
@@ -204,10 +234,11 @@ impl Actors<'_> {
                 // Other senders can take the space that this call has freed, and give up more.
                 let given_up = given_up_before.min(self.bytes_given_up());
                 let has_freed = before.bytes + after.appended_bytes != after.bytes + before.appended_bytes;
+                let have_others_appended = before.appended_bytes < after.appended_bytes;
                 assert!(
                     given_up < limit / 3 + bytes as u64
-                        || has_freed
-                        || self.process.is_disturbed(Need::Everything, start),
+                        || Allowance::RefusalAfterOthersTookSpace.applies(has_freed && have_others_appended)
+                        || Allowance::RefusalAfterFault.applies(self.process.is_disturbed(Need::Everything, start)),
                     "a record is refused although {given_up} of {used} bytes are given up"
                 );
             }

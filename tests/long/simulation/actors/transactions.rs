@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use thalweg::scheduler::{reach, thread};
+use thalweg::scheduler::{elapsed, reach, thread};
 use thalweg::{Acks, ConsumerConfig, Error, ErrorKind, OffsetAndMetadata, Producer};
 
 use super::Actors;
 use super::operator::is_missing_topic;
 use super::producers::Sender;
 use crate::executor::block_on;
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::models::faults::Need;
 use crate::models::logs::Transaction;
 use crate::models::topics::{CHANGING, STABLE, partition_name};
@@ -45,14 +45,9 @@ impl OpenTransaction {
 }
 
 impl Actors<'_> {
-    fn transaction_timeout(&self) -> Duration {
-        Duration::from_secs(if self.process.plan.has(Feature::FencedProducers) { 3 } else { 60 })
-    }
-
     /// Opens a producer that fences all earlier ones with its id.
     fn take_over(&self, id: &str) -> Option<Producer> {
-        let timeout = self.transaction_timeout().as_millis().to_string();
-        let producer = self.open_producer(&[("transactional.id", id), ("transaction.timeout.ms", &timeout)])?;
+        let producer = self.open_producer(self.process.plan.transactional_config(id))?;
         self.process
             .call(Need::Transactions, "initialize transactions", || producer.init_transactions())
             .map(|()| producer)
@@ -79,19 +74,22 @@ impl Actors<'_> {
         self.process.try_call(Need::Nothing, format!("{what} txn#{}", transaction.number), is_expected, call)?.ok()
     }
 
+    fn begin<'p>(&self, producer: &'p Producer, start: Moment) -> Option<Sender<'p>> {
+        let (number, timeout) =
+            (self.process.models().logs.begin_transaction(), self.process.plan.times.transaction_timeout);
+        let transaction = OpenTransaction { number, start, timeout, is_fenced: false };
+        self.call_in(transaction, "begin", || producer.begin_transaction())?;
+        Some(Sender { producer, acks: Acks::All, id: start, transaction: Some(transaction) })
+    }
+
     /// Returns the producer for the next transaction.
     fn run_transaction(&self, producer: Producer, id: &str) -> Option<Producer> {
-        let (process, start, timeout) = (self.process, self.process.now(), self.transaction_timeout());
-        let number = process.models().logs.begin_transaction();
-        let transaction = OpenTransaction { number, start, timeout, is_fenced: false };
-        let sender = Sender { producer: &producer, acks: Acks::All, id: start, transaction: Some(transaction) };
-        self.call_in(transaction, "begin", || producer.begin_transaction())?;
-        let mut first_written = None;
+        let (process, sender) = (self.process, self.begin(&producer, self.process.now())?);
+        let transaction @ OpenTransaction { number, start, timeout, .. } = sender.transaction?;
         for _ in 0..=below(4) {
             let (record, ack) = self.send(sender, self.random_place())?;
             if one_in(3) {
                 record.confirm(process, || ack.wait())?;
-                first_written.get_or_insert(process.now());
                 pause(1);
             }
         }
@@ -104,10 +102,13 @@ impl Actors<'_> {
             })?;
         }
         if process.plan.sometimes(Feature::FencedProducers, 5) {
-            return match first_written.filter(|_| one_in(3)) {
-                Some(written) => self.commit_after_timeout(&producer, transaction, written).and(None),
-                None => self.commit_after_takeover(sender, id),
-            };
+            return self.commit_after_takeover(sender, id);
+        }
+        if process.plan.sometimes(Feature::FencedProducers, 8) {
+            return self.commit_after_timeout(sender).and(None);
+        }
+        if process.plan.sometimes(Feature::FencedProducers, 8) {
+            self.send_until(sender, start.time + timeout - 2 * LATENESS_MAX)?;
         }
         match below(8) {
             7 => return None,
@@ -144,11 +145,36 @@ impl Actors<'_> {
         Some(successor)
     }
 
-    /// Checks that a transaction whose first record was stored at `written` cannot be committed after its timeout.
-    fn commit_after_timeout(&self, producer: &Producer, transaction: OpenTransaction, written: Moment) -> Option<()> {
-        let (process, number) = (self.process, transaction.number);
-        thread::sleep(transaction.timeout + Duration::from_secs(2));
-        let has_timed_out = transaction.timeout + Duration::from_secs(1) < process.now().free_since(written)
+    /// Keeps a transaction busy until the elapsed time `end`. Its records add partitions, which must not move its timeout.
+    fn send_until(&self, sender: Sender<'_>, end: Duration) -> Option<()> {
+        let step = sender.transaction?.timeout / 3;
+        while !one_in(4) && elapsed() + 2 * step < end {
+            thread::sleep(step);
+            let (record, ack) = self.send(sender, self.random_place())?;
+            record.confirm(self.process, || ack.wait())?;
+        }
+        thread::sleep(end.saturating_sub(elapsed()));
+        Some(())
+    }
+
+    /// Lets a transaction time out after the load. During the load, most processes end before that.
+    pub(super) fn check_transaction_timeout(&self) -> Option<()> {
+        let (process, plan) = (self.process, &self.process.plan);
+        (plan.has(Feature::Transactions) && plan.has(Feature::FencedProducers)).then_some(())?;
+        let producer = self.take_over(TRANSACTIONAL_IDS[0])?;
+        self.commit_after_timeout(self.begin(&producer, process.now())?)
+    }
+
+    /// Checks that a transaction cannot be committed after its timeout.
+    fn commit_after_timeout(&self, sender: Sender<'_>) -> Option<()> {
+        let (process, producer, transaction) = (self.process, sender.producer, sender.transaction?);
+        let (record, ack) = self.send(sender, self.random_place())?;
+        record.confirm(process, || ack.wait())?;
+        let written = process.models().logs.written(record.number)?;
+        let number = transaction.number;
+        self.send_until(sender, written.time + transaction.timeout)?;
+        process.sleep_until_free(written, transaction.timeout + LATENESS_MAX);
+        let has_timed_out = transaction.timeout + LATENESS_MAX <= process.now().free_since(written)
             && !process.clock().has_jumped_since(transaction.start)
             && !process.is_disturbed(Need::Transactions, transaction.start);
         if has_timed_out {

@@ -10,16 +10,19 @@ use thalweg::{Error, ErrorKind};
 use super::Actors;
 use super::jobs::trace_of;
 use crate::executor::{block_on, timeout};
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment, STEP_TIME_MAX};
 use crate::models::faults::Need;
 use crate::models::jobs::answers::failure_reason;
-use crate::models::jobs::{Ending, JOB_TIMEOUT, JobOptions};
+use crate::models::jobs::{Ending, JobOptions};
 use crate::plan::Feature::*;
 use crate::process::{Phase, Process};
 use crate::random::{below, millis, one_in, pick};
 
 /// How long a job waits whose handler has found the store full.
 const POSTPONEMENT: Duration = Duration::from_secs(1);
+
+/// In a run with polling jobs, this many of the first jobs keep postponing themselves.
+const POLLING_JOBS: usize = 12;
 
 /// The call that runs a handler.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,6 +105,9 @@ impl Actors<'_> {
         process
             .try_call(Need::Queue, format!("acknowledge job#{number}"), is_expected, || job.end(end).wait())?
             .ok()?;
+        if !may_be_released {
+            process.models().jobs.confirm_end_of_run(number, start);
+        }
         if is_success {
             process.models().jobs.confirm_success(number, process.now());
         }
@@ -139,13 +145,19 @@ impl Actors<'_> {
 
     async fn handle(&self, job: &Delivery, runner: Runner) -> End {
         let (process, plan, is_async) = (self.process, &self.process.plan, runner == Runner::WorkAsync);
+        let job_timeout = plan.times.job_timeout;
         self.check_store_bound();
-        let Some(mut execution) = self.begin_execution(job) else { return End::Postpone(JOB_TIMEOUT) };
+        let Some(mut execution) = self.begin_execution(job) else { return End::Postpone(job_timeout) };
         let is_settling = process.phase() == Phase::Settling;
-        let mut time = millis(if is_settling { &[0, 10] } else { &[0, 0, 1, 100, 500, 2000] });
-        if !is_settling && plan.sometimes(Overruns, 6) {
+        let is_polling = !is_settling && plan.has(PollingJobs) && execution.number < POLLING_JOBS && !one_in(12);
+        let mut time = millis(match (is_settling, is_polling) {
+            (true, _) => &[0, 10],
+            (_, true) => &[100],
+            _ => &[0, 0, 1, 100, 500, 2000],
+        });
+        if !is_settling && !is_polling && plan.sometimes(Overruns, 6) {
             reach("a handler overruns");
-            time = JOB_TIMEOUT + millis(&[0, 100, 2000]);
+            time = job_timeout - 2 * LATENESS_MAX + millis(&[0, 100, 200, 2000]);
         }
         let obeys = plan.has(StopSignal);
         let is_stopped =
@@ -170,16 +182,18 @@ impl Actors<'_> {
         let postponed = Ending::Postponed(millis(&[0, 500, 500, 5000]));
         execution.ending = if is_stopped {
             pick(&[if process.phase() == Phase::Closing { Ending::Closed } else { Ending::Failed }, postponed])
+        } else if is_polling {
+            Ending::Postponed(Duration::ZERO)
         } else if !is_settling && plan.has(Outage) && plan.has(Redrive) {
             Ending::Rejected
-        } else if !is_settling && plan.has(Outage) && execution.number % 2 == 0 && time < JOB_TIMEOUT {
+        } else if !is_settling && plan.has(Outage) && execution.number % 2 == 0 && time < job_timeout - STEP_TIME_MAX {
             Ending::Postponed(Duration::from_secs(5))
         } else if !is_settling && plan.has_any(&[Failures, Redrive]) && one_in(2) {
             pick(&[
                 Ending::Failed,
                 Ending::Failed,
                 Ending::Rejected,
-                if time < JOB_TIMEOUT { postponed } else { Ending::Failed },
+                if time < job_timeout - STEP_TIME_MAX { postponed } else { Ending::Failed },
             ])
         } else {
             Ending::Succeeded {

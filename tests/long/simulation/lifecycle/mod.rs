@@ -29,6 +29,9 @@ use crate::world::World;
 /// The number of calls that the actors make in a run, apart from audits.
 const CALLS: usize = 250;
 
+/// The most partitions of a topic, which is that of the schedule.
+const PARTITIONS_MAX: i32 = 256;
+
 /// The files that are written in place, or that can stay without a sync. Every other small file must be replaced atomically.
 const FILES_THAT_CRASHES_TEAR: &[&str] =
     &["thalweg-checkpoint", "thalweg-checkpoint.copy", "thalweg-topic.copy", "wall-clock", "partition.metadata"];
@@ -162,7 +165,7 @@ impl Machine {
             let name = damaged.file.file_name().unwrap().to_str().unwrap();
             assert!(FILES_THAT_CRASHES_TEAR.contains(&name), "D14: a crash has damaged {name}: {recovery}");
         }
-        for part in recovery.failed.iter().filter_map(|error| partition_of(error, &self.data)) {
+        for part in recovery.failed.iter().flat_map(|error| parts_of(error, &self.data)) {
             process.faults().set_unreadable(part, process.models().logs.has_transactional_offsets());
         }
         assert!(recovery.possible_losses.is_empty(), "D14: a crash is reported as a possible loss: {recovery}");
@@ -293,7 +296,9 @@ impl Machine {
         let Some(Aim { site: Some(site), interruption, .. }) = hit else { return planned };
         match interruption {
             _ if matches!(site.activity, Activity::Restore | Activity::Repair) => planned,
-            Interruption::PowerCut if matches!(site.point, SyncPoint::ReplicaObject | SyncPoint::ReplicaObjectName) => {
+            Interruption::PowerCut
+                if matches!(site.sync_point(), Some(SyncPoint::ReplicaObject | SyncPoint::ReplicaObjectName)) =>
+            {
                 end.store_loses_power = true;
                 Feature::LostMachines
             }
@@ -398,10 +403,17 @@ impl Machine {
     }
 }
 
-/// Returns the partition that `error` names, either directly or by one of its files in the directory `data`.
-fn partition_of(error: &Error, data: &Path) -> Option<Part> {
+/// Returns the partition or the whole topic that `error` names, either directly or by one of its files in the directory `data`.
+fn parts_of(error: &Error, data: &Path) -> Vec<Part> {
     let by_name = error.partition().map(|name| Part::Partition(name.topic().to_owned(), name.partition()));
-    by_name.or_else(|| Some(Part::of(error.file()?, data)).filter(|part| matches!(part, Part::Partition(..))))
+    match by_name.or_else(|| Some(Part::of(error.file()?, data))) {
+        Some(part @ Part::Partition(..)) => vec![part],
+        Some(Part::Topic(topic)) => {
+            let partitions = (0..PARTITIONS_MAX).map(|number| Part::Partition(topic.clone(), number));
+            partitions.chain([Part::Topic(topic.clone())]).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Prefers the loss of everything, which shows a missing sync most often.

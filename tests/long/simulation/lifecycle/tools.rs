@@ -51,7 +51,7 @@ impl Machine {
         let newest = Span { start: flushes[flushes.len() - 1].1.start, end: Moment::NEVER };
         let (time, earlier) = pick(&flushes);
         let is_kept = !process.clock().has_jumped_since(Moment::default())
-            && process.now().time < earlier.start.time + process.plan.replica_retention;
+            && process.now().time < earlier.start.time + process.plan.times.replica_retention;
         let (new, taken) = match successor {
             Some(successor) => (*successor, newest),
             None if is_kept && one_in(3) => (self.restore(process, &RestoreOptions::new().at(time)), earlier),

@@ -12,14 +12,16 @@ use thalweg::simulation::{OperationKind, SyncPoint};
 use thalweg::{Error, ErrorKind};
 
 use super::buffers::BUFFERS;
-use super::topics::{COPIES, Place, SCHEDULE_TARGET, TOPICS};
+use super::topics::{COPIES, Place, SCHEDULE_TARGET, STABLE, TOPICS};
 use crate::history::Moment;
 use crate::process::lock;
 use crate::world::preserve;
 
 pub(crate) const EIO: i32 = 5;
+pub(crate) const EACCES: i32 = 13;
 pub(crate) const EMFILE: i32 = 24;
 pub(crate) const ENOSPC: i32 = 28;
+pub(crate) const EROFS: i32 = 30;
 pub(crate) const EDQUOT: i32 = 122;
 
 /// Stands in for the errno of a failure that no single operation has had.
@@ -59,6 +61,8 @@ pub(crate) enum Need {
     Queue,
     /// The log in which a queue counts its deliveries.
     Deliveries,
+    /// The first topic, and the state of the share group that reads it.
+    Shares,
     /// The two buffers, and the offsets of their groups.
     Buffers,
     Everything,
@@ -81,10 +85,12 @@ pub(crate) struct Faults(Mutex<State>);
 struct State {
     failures: Vec<Failure>,
     unreadable: Vec<Part>,
+    /// Whether the disk has been full in this process. The engine can notice that without a failed write.
+    was_full: bool,
     /// The failures of earlier processes since the last boot, after which the page cache may have lost data.
     since_boot: Vec<Failure>,
-    /// The parts in which a write of any process has failed for lack of space, and when.
-    have_lacked_space: Vec<(Part, Moment)>,
+    /// The parts in which a write of any process has failed for lack of space.
+    have_lacked_space: Vec<Part>,
     /// When a sync has last succeeded in each part.
     last_syncs: BTreeMap<Part, Moment>,
 }
@@ -128,6 +134,7 @@ impl Need {
             }
             Need::Schedule => topic == TOPICS[SCHEDULE_TARGET] || topic == "__schedule" || has_offsets,
             Need::Deliveries => topic == "__share_group_state",
+            Need::Shares => topic == TOPICS[STABLE] || topic == "__share_group_state" || has_offsets,
             Need::Buffers => BUFFERS.contains(&topic) || has_offsets,
             _ => !TOPICS.contains(&topic) && !BUFFERS.contains(&topic) && topic != "__transaction_state",
         }
@@ -143,7 +150,7 @@ impl Failure {
     fn may_last(&self) -> bool {
         use OperationKind::{Create, Open, Reserve, Write};
         let passes = match self.kind {
-            Write | Create | Reserve => self.errno != EIO,
+            Write | Create | Reserve => ![EIO, EACCES, EROFS].contains(&self.errno),
             Open => self.errno == EMFILE,
             _ => false,
         };
@@ -174,9 +181,18 @@ impl Faults {
         state.failures.iter().any(|failure| !state.unreadable.contains(&failure.part))
     }
 
+    pub(crate) fn on_full_disk(&self) {
+        lock(&self.0).was_full = true;
+    }
+
+    /// Returns whether this process may have work that waits for a retry, or for space on the disk.
+    pub(crate) fn may_delay_work(&self) -> bool {
+        self.has_failure() || lock(&self.0).was_full
+    }
+
     pub(crate) fn add(&self, failure: Failure) {
         let state = &mut *lock(&self.0);
-        state.have_lacked_space.extend(failure.is_lack_of_space().then(|| (failure.part.clone(), failure.at)));
+        state.have_lacked_space.extend(failure.is_lack_of_space().then(|| failure.part.clone()));
         state.failures.push(failure);
     }
 
@@ -276,12 +292,7 @@ impl Faults {
 
     /// Returns whether a write to a partition has failed for lack of space in any process.
     pub(crate) fn has_ever_lacked_space(&self, place: Place) -> bool {
-        lock(&self.0).have_lacked_space.iter().any(|(part, _)| part.is(place))
-    }
-
-    /// Returns when a write of any process has last failed for lack of space.
-    pub(crate) fn last_lack_of_space(&self) -> Option<Moment> {
-        lock(&self.0).have_lacked_space.last().map(|(_, at)| *at)
+        lock(&self.0).have_lacked_space.iter().any(|part| part.is(place))
     }
 
     /// Returns when a sync of a partition has failed in such a way that it must reject appends (D10).
@@ -309,5 +320,6 @@ impl Faults {
         state.since_boot.append(&mut state.failures);
         state.since_boot.retain(|_| !reboots);
         state.unreadable.clear();
+        state.was_full = false;
     }
 }

@@ -10,16 +10,9 @@ use thalweg::scheduler::reach;
 use super::faults::Need;
 use super::register::Register;
 use super::{Environment, Restart};
+use crate::allowances::Allowance;
 use crate::history::Moment;
 use crate::plan::Feature;
-
-/// The session timeout and `max.poll.interval.ms` in runs that expel members.
-pub(crate) const SHORT_SESSION: Duration = Duration::from_millis(2500);
-pub(crate) const SHORT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The lowest value of `offsets.retention.minutes`.
-pub(crate) const OFFSET_RETENTION: Duration = Duration::from_secs(60);
-pub(crate) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct Group {
@@ -73,7 +66,9 @@ impl Group {
         let committed_at = self.commits(partition).last_certain_start();
         let explains = |commit: &Option<i64>| *commit == found || (Some(truncated_to)..*commit).contains(&found);
         assert!(
-            possible.iter().any(explains) || found.is_none() && self.environment.may_have_expired_offset(committed_at),
+            possible.iter().any(explains)
+                || Allowance::ExpiredOffset
+                    .applies(found.is_none() && self.environment.may_have_expired_offset(committed_at)),
             "D7: partition#{partition} has the commit {found:?}, not one of {possible:?}"
         );
     }
@@ -105,7 +100,9 @@ impl Group {
     fn is_late(&self, member: &Member, now: Moment) -> bool {
         let absence = member.poll.1.map_or(Duration::ZERO, |end| now.time - end.time);
         let can_be_late = self.environment.plan.has(Feature::ExpelledMembers);
-        member.was_late || can_be_late && SHORT_SESSION < absence + 2 * SHORT_HEARTBEAT_INTERVAL
+        let times = &self.environment.plan.times;
+        member.was_late
+            || can_be_late && times.short_session < absence + times.short_heartbeat_interval + now.step_time()
     }
 
     fn may_be_expelled(&self, member: &Member, now: Moment) -> bool {
@@ -124,7 +121,8 @@ impl Group {
                 self.members.get_mut(&other).unwrap().was_late = true;
             }
             assert!(
-                !is_owner || self.may_be_expelled(&self.members[&other], now),
+                !is_owner
+                    || Allowance::PartitionOfExpelledMember.applies(self.may_be_expelled(&self.members[&other], now)),
                 "member#{member} and member#{other} both own partition {partition}"
             );
             reach("a partition moves to another consumer");
@@ -134,7 +132,10 @@ impl Group {
         // As in Kafka, a classic rebalance counts only the members that rejoin, but also keeps the static members that are away.
         let plan = &self.environment.plan;
         let keeps_absent = plan.assignor.is_some() && plan.has(Feature::StaticMembers) && self.may_have_stale_members;
-        assert!(owners.len() <= plan.group_size_max || keeps_absent, "the members {owners:?} exceed group.max.size");
+        assert!(
+            owners.len() <= plan.group_size_max || Allowance::GroupWithAbsentMembers.applies(keeps_absent),
+            "the members {owners:?} exceed group.max.size"
+        );
         let member = self.members.get_mut(&member).unwrap();
         if member.assigned.replace(member.poll.0).is_none() || std::mem::take(&mut member.was_late) {
             self.last_change = now;
@@ -186,7 +187,7 @@ impl Group {
     /// Returns whether `member` has been silent for so long that the group must refuse its commits.
     pub(crate) fn is_expelled(&self, member: usize, now: Moment) -> bool {
         self.members[&member].silent_since.is_some_and(|since| {
-            SHORT_SESSION + SHORT_HEARTBEAT_INTERVAL < now.free_since(since)
+            self.environment.plan.times.expulsion_time() < now.free_since(since)
                 && !self.environment.faults.disturbs(Need::Offsets, since)
         })
     }

@@ -11,9 +11,10 @@ use thalweg::{Durability, Offset};
 use super::faults::Need;
 use super::read::Read;
 use super::register::Register;
-use super::topics::{CHANGING, EXPIRY_STEP, Place, STABLE, Topics};
+use super::topics::{CHANGING, Place, STABLE, Topics};
 use super::{Environment, Restart, Span};
-use crate::history::Moment;
+use crate::allowances::Allowance;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::plan::Feature;
 
 /// The free time after a failed sync from which its log must reject records.
@@ -206,7 +207,8 @@ impl Logs {
         let last =
             of_group.rfind(|number| matches!(self.transactions[*number], Transaction::Committed(at) if at < start));
         let sent = last.map(|number| self.offset_groups[&number].1);
-        if found.is_none() && sent.is_some_and(|sent| self.environment.may_have_expired_offset(sent)) {
+        let may_have_expired = sent.is_some_and(|sent| self.environment.may_have_expired_offset(sent));
+        if found.is_none() && Allowance::ExpiredOffset.applies(may_have_expired) {
             return;
         }
         let is_committed = found.is_none_or(|number| self.transactions[number] != Transaction::Uncommitted);
@@ -287,7 +289,8 @@ impl Logs {
             return false;
         }
         let (age, settings) = (self.age_of(&record.sent), || self.topics.settings_since(CHANGING, record.sent.at));
-        let has_expired = record.sent.padding.is_none() && EXPIRY_STEP <= age && settings().any(|it| it.has_expiry);
+        let has_expired =
+            record.sent.padding.is_none() && settings().filter_map(|it| it.expiry_step).any(|it| it <= age);
         settings().any(|it| it.min_compaction_lag <= age)
             && (has_expired || !self.is_committed(record, Moment::NEVER) || self.records.iter().any(supersedes))
     }
@@ -339,7 +342,7 @@ impl Logs {
     }
 
     /// Returns when this process knew a record to be written.
-    pub(super) fn written(&self, number: usize) -> Option<Moment> {
+    pub(crate) fn written(&self, number: usize) -> Option<Moment> {
         self.records[number].written
     }
 
@@ -470,6 +473,23 @@ impl Logs {
         self.records.iter_mut().for_each(|record| record.is_durable |= record.stored.is_some());
     }
 
+    /// Checks that no record of this process is overdue for its sync (D2). At `now`, the log was durable below `durable_end` at least.
+    pub(crate) fn check_is_synced(&self, place: Place, durable_end: Offset, now: Moment) {
+        let written =
+            self.records_in(place).filter(|(_, it)| self.process_start < it.sent.at && it.offset >= Some(durable_end));
+        let written = written.filter(|(_, it)| !self.topics.may_lack(place.0, it.sent.at));
+        let written: Vec<_> = written.filter_map(|(number, it)| Some((number, it, it.written?))).collect();
+        for &(number, record, at) in &written {
+            let is_later = |(_, other, at): &&(usize, &Record, Moment)| {
+                record.offset < other.offset && LATENESS_MAX < now.free_since(*at)
+            };
+            let delay =
+                self.topics.sync_delay_since(place.0, record.sent.at, written.iter().filter(is_later).count() as u64);
+            let is_judged = !self.environment.faults.disturbs(Need::Append(place), record.sent.at);
+            assert!(!is_judged || now.free_since(at) <= delay, "D2: record#{number} is not synced after {delay:?}");
+        }
+    }
+
     /// Checks what a power cut would leave of a log.
     pub(crate) fn check_has_durable_records(&self, read: &Read) {
         let numbers: BTreeSet<_> = read.numbers().collect();
@@ -511,7 +531,7 @@ impl Logs {
             let (place, need) = (record.sent.place, Need::Append(record.sent.place));
             // Nothing is synced between a kill and the next open.
             let is_flushed = record.stored.map(|stored| stored.max(restart.started)).is_some_and(|since| {
-                self.topics.sync_delay_since(place.0, record.sent.at) < restart.stopped.free_since(since)
+                self.topics.sync_delay_since(place.0, record.sent.at, 0) < restart.stopped.free_since(since)
                     && !faults.disturbs(need, since)
             });
             let may_lose_unsynced = restart.may_lose_unsynced(need, faults);

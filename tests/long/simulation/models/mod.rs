@@ -15,6 +15,7 @@ pub(crate) mod read;
 pub(crate) mod register;
 pub(crate) mod replica;
 pub(crate) mod schedule;
+pub(crate) mod shares;
 pub(crate) mod space;
 pub(crate) mod topics;
 
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::Offset;
-use thalweg::scheduler::elapsed;
+use thalweg::scheduler::{elapsed, last_reached};
 
 use self::clock::WallClock;
 use self::faults::{Faults, Need};
@@ -39,9 +40,14 @@ pub(crate) struct Environment {
 impl Environment {
     /// Returns whether an offset that was committed at `since` may have expired.
     pub(crate) fn may_have_expired_offset(&self, since: Moment) -> bool {
-        let is_old = since.time + groups::OFFSET_RETENTION < elapsed() + Duration::from_millis(1); // the engine rounds
+        let is_old = since.time + self.plan.times.offset_retention < elapsed() + Duration::from_millis(1); // the engine rounds
         self.plan.has(Feature::ShortOffsetRetention) && (is_old || self.clock.has_jumped_since(since))
     }
+}
+
+/// Returns whether the engine has taken a rare path since `since`.
+pub(crate) fn has_reached_since(path: &str, since: Moment) -> bool {
+    Some(since.time) <= last_reached(path)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +93,7 @@ pub(crate) struct Models {
     pub(crate) fetches: fetches::Fetches,
     pub(crate) space: space::Space,
     pub(crate) group: groups::Group,
+    pub(crate) shares: shares::Shares,
     pub(crate) schedule: schedule::Schedule,
     pub(crate) jobs: jobs::Jobs,
     pub(crate) replica: replica::Replica,
@@ -100,6 +107,7 @@ impl Models {
             fetches: fetches::Fetches::default(),
             space: space::Space::new(environment),
             group: groups::Group::new(environment),
+            shares: shares::Shares::new(environment),
             schedule: schedule::Schedule::new(environment),
             jobs: jobs::Jobs::new(environment),
             replica: replica::Replica::new(environment),
@@ -124,6 +132,7 @@ impl Models {
         self.fetches = fetches::Fetches::default();
         self.space.restart(restart);
         self.group.restart(restart);
+        self.shares.restart(restart);
         self.schedule.restart(restart);
         self.jobs.restart(restart);
         self.replica.restart(restart);

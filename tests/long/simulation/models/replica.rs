@@ -12,11 +12,9 @@ use crate::history::Moment;
 use crate::plan::Feature;
 
 /// The free time that two points may take beyond the interval and their own transfer.
-const SLACK: Duration = Duration::from_secs(1);
+const SLACK: Duration = Duration::from_millis(250);
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
-
-pub(crate) const REPLICA_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A change that no point has yet.
 #[derive(Clone)]
@@ -154,7 +152,7 @@ impl Replica {
             waited = waited.min(now.free_since(end).saturating_sub(backoff));
         }
         let waited = waited.saturating_sub(change.spent);
-        let bound = self.environment.plan.replica_interval + SLACK;
+        let bound = self.environment.plan.times.replica_interval + SLACK;
         assert!(waited <= bound, "a change has waited {waited:.1?} for a point, not counting its transfer");
     }
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 use super::clock::timestamp;
 use super::faults::Need;
 use super::{Environment, Restart};
-use crate::history::Moment;
+use crate::allowances::Allowance;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::known_faults::KnownFault;
+use crate::plan::Feature;
 
 /// The most records that one crash repeats. It is 1,000 unless the run lowers it.
 const REPEATS_MAX_IF_LOWERED: usize = 3;
@@ -15,8 +17,8 @@ const REPEATS_MAX_IF_LOWERED: usize = 3;
 /// The number of late entries that fill the index of the schedule in a run that lowers it.
 pub(super) const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
 
-/// The free time within which a record that is due must be delivered.
-const DELIVERY_TIME: Duration = Duration::from_millis(1500);
+/// The free time within which the schedule notices a jump of the clock, or repeats what has failed.
+const RECHECK_TIME: Duration = Duration::from_millis(1100);
 
 #[derive(Clone)]
 pub(crate) struct Schedule {
@@ -87,7 +89,7 @@ impl Schedule {
             );
             assert!(count == 0 || entry.cancelled.is_none(), "D20: entry#{number} was cancelled and delivered");
             assert!(
-                count <= 1 + entry.possible_repeats || is_disturbed,
+                count <= 1 + entry.possible_repeats || Allowance::RepeatedEntryAfterFault.applies(is_disturbed),
                 "D20: entry#{number} was delivered {count} times"
             );
             repeats += count.saturating_sub(1);
@@ -97,8 +99,12 @@ impl Schedule {
                 .overdue_since
                 .filter(|since| !faults.disturbs(Need::Schedule, *since) && !clock.has_jumped_since(*since));
             entry.overdue_since = (count == 0 && entry.is_awaited(timestamp())).then(|| since.unwrap_or(now));
-            let is_late = entry.overdue_since.is_some_and(|since| DELIVERY_TIME < start.free_since(since));
-            if is_late && !may_be_late {
+            let waited = entry.overdue_since.map_or(Duration::ZERO, |since| start.free_since(since));
+            let awaits_recheck = waited <= RECHECK_TIME
+                && (faults.may_delay_work()
+                    || clock.has_jumped_since(self.process_start)
+                    || plan.has(Feature::StoreLimit));
+            if LATENESS_MAX < waited && !may_be_late && !Allowance::LateEntryAfterDisturbance.applies(awaits_recheck) {
                 let symptom = format!("D20: entry#{number} is due, but is not delivered");
                 assert!(plan.may_lower_caps() && clock.was_ahead(), "{symptom}");
                 KnownFault::WrongClockFillsScheduleIndex.report(symptom);

@@ -11,16 +11,13 @@ use super::clock::timestamp;
 use super::faults::Need;
 use super::logs::Logs;
 use super::read::{Read, Seen};
-use super::topics::{CHANGING, EXPIRY_STEP, Place, Settings};
+use super::topics::{CHANGING, Place, Settings};
 use super::{Environment, Restart};
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::plan::Feature;
 
 /// The reserve of a small store has 4 KiB, and a tombstone takes at least 16 bytes of it.
 const TOMBSTONES_IN_RESERVE_MAX: usize = 256;
-
-/// The free time that maintenance may take beyond its interval.
-const SLACK: Duration = Duration::from_millis(1500);
 
 /// The most by which a record can be younger than one at a higher offset, because it has lingered.
 const LINGER_MAX: Duration = Duration::from_millis(500);
@@ -176,7 +173,7 @@ impl Space {
             && !self.may_have_lacked_space
             && !self.environment.faults.has_lacked_space()
             && self.opened < previous.last_seen
-            && now.time < self.opened.time + plan.retention_interval
+            && now.time < self.opened.time + plan.times.retention_interval
             && now < self.first_enforcement;
         if settings().filter_map(|it| it.retention_bytes).any(|limit| limit <= kept) {
             reach("retention deletes by size");
@@ -195,12 +192,13 @@ impl Space {
         let segment_bytes = plan.segment_bytes * if plan.has(Feature::Compaction) { 3 } else { 2 } / 2;
         let is_too_large = |it: &Settings| it.retention_bytes.is_some_and(|limit| limit + segment_bytes <= size);
         let oversized = settings.iter().all(is_too_large).then_some(read.offsets.start);
-        let bound = plan.retention_interval + SLACK;
+        let bound = plan.times.retention_interval + LATENESS_MAX;
         if self.is_overdue(Waste::BeyondSize(place), oversized, Need::Append(place), bound, now) {
             panic!("retention.bytes is exceeded for more than {bound:?}: {read:?}");
         }
         let has_expired = |first: &&Seen| {
-            let limits = settings.iter().map(|it| it.retention.map_or(Duration::MAX, |age| age + 2 * EXPIRY_STEP));
+            let limits =
+                settings.iter().map(|it| it.retention.map_or(Duration::MAX, |age| age + 2 * plan.times.expiry_step));
             // A segment that compaction has emptied expires by its modification time, which the disk after a restart lacks.
             let follows_empty_batches = plan.has(Feature::Compaction) && read.offsets.start < first.offset;
             let is_held_back = |limit| follows_empty_batches && now.time.saturating_sub(self.opened.time) < limit;
@@ -213,10 +211,10 @@ impl Space {
     }
 
     fn check_compaction_keeps_up(&mut self, logs: &Logs, read: &Read, now: Moment) {
-        let place = read.place;
+        let (place, step) = (read.place, self.environment.plan.times.expiry_step);
         // An open transaction holds back the compaction of its segment and all later ones.
         let has_transactions = self.environment.plan.has(Feature::Transactions);
-        let is_due = |seen: &Seen| !has_transactions && self.is_older_than(logs, seen, EXPIRY_STEP, now);
+        let is_due = |seen: &Seen| !has_transactions && self.is_older_than(logs, seen, step, now);
         let has_successor =
             |old: &&Seen| read.records.iter().any(|new| new.key == old.key && old.offset < new.offset && is_due(new));
         let superseded = read.records.iter().find(has_successor);
@@ -228,7 +226,7 @@ impl Space {
         if self.is_overdue(Waste::Superseded(place), oldest, Need::Append(place), compaction_time, now) {
             panic!("record#{} has outlived max.compaction.lag.ms", superseded.unwrap().number);
         }
-        let (oldest, bound) = (tombstone.map(|it| it.offset), COMPACTION_TIME + compaction_time + EXPIRY_STEP);
+        let (oldest, bound) = (tombstone.map(|it| it.offset), COMPACTION_TIME + compaction_time + step);
         if self.is_overdue(Waste::Tombstone(place), oldest, Need::Append(place), bound, now) {
             panic!("the tombstone record#{} has outlived delete.retention.ms", tombstone.unwrap().number);
         }

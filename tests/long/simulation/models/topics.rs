@@ -7,7 +7,7 @@ use thalweg::{CleanupPolicy, Compression, Durability, TopicConfig, TopicPartitio
 
 use super::Restart;
 use super::register::Register;
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 
 /// Records of the first topic are removed only by `delete_records`, and it gets more partitions. The second is compacted, has a
 /// retention, and is deleted. The third gets the scheduled records, and the fourth a copy of the first.
@@ -17,10 +17,8 @@ pub(crate) const CHANGING: usize = 1;
 pub(crate) const SCHEDULE_TARGET: usize = 2;
 pub(crate) const COPIES: usize = 3;
 
-pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The values of `segment.ms`, `max.compaction.lag.ms` and `delete.retention.ms` in a topic whose records expire.
-pub(crate) const EXPIRY_STEP: Duration = Duration::from_millis(500);
+/// The time within which a topic in mode `Fsync` syncs a record that no thread waits for.
+const UNAWAITED_SYNC_DELAY: Duration = Duration::from_millis(5);
 
 /// The index of a topic, and the number of a partition.
 pub(crate) type Place = (usize, i32);
@@ -32,42 +30,62 @@ pub(crate) fn partition_name((topic, number): Place) -> TopicPartition {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) durability: Durability,
-    /// Whether `flush.messages` is 1 in mode `Interval`.
-    pub(crate) flushes_each_record: bool,
+    pub(crate) flush_interval: Duration,
+    pub(crate) flush_messages: Option<u64>,
     pub(crate) policy: CleanupPolicy,
     pub(crate) segment_bytes: u64,
+    pub(crate) segment_jitter: Duration,
     pub(crate) preallocates: bool,
     pub(crate) index_interval_bytes: u64,
     pub(crate) compression: Option<Compression>,
+    pub(crate) gzip_level: i32,
+    pub(crate) uses_log_append_time: bool,
     pub(crate) max_message_bytes: usize,
     pub(crate) retention_bytes: Option<u64>,
     pub(crate) retention: Option<Duration>,
+    pub(crate) dirty_ratio: f64,
     pub(crate) min_compaction_lag: Duration,
-    /// Whether segments roll, are compacted and lose their tombstones after [`EXPIRY_STEP`].
-    pub(crate) has_expiry: bool,
+    /// The time after which segments roll, are compacted and lose their tombstones.
+    pub(crate) expiry_step: Option<Duration>,
+    pub(crate) has_roll_timer: bool,
 }
 
 impl Settings {
     pub(crate) fn config(&self) -> TopicConfig {
-        let mut config = TopicConfig::new()
+        let timestamp_type = if self.uses_log_append_time { "LogAppendTime" } else { "CreateTime" };
+        let mut config = TopicConfig::from_properties([("message.timestamp.type", timestamp_type)])
+            .unwrap()
             .durability(self.durability)
-            .flush_interval(FLUSH_INTERVAL)
+            .flush_interval(self.flush_interval)
             .cleanup_policy(self.policy)
             .internal_segment_bytes(self.segment_bytes)
+            .segment_jitter(self.segment_jitter)
+            .segment_roll_timer(self.has_roll_timer)
             .preallocate(self.preallocates)
             .index_interval_bytes(self.index_interval_bytes)
+            .compression_gzip_level(self.gzip_level)
             .max_message_bytes(self.max_message_bytes)
             .retention_bytes(self.retention_bytes)
             .retention(self.retention)
+            .min_cleanable_dirty_ratio(self.dirty_ratio)
             .min_compaction_lag(self.min_compaction_lag);
-        if self.flushes_each_record && self.durability == Durability::Interval {
-            config = config.flush_messages(1);
+        if let Some(count) = self.flush_messages.filter(|_| self.durability == Durability::Interval) {
+            config = config.flush_messages(count);
         }
-        if self.has_expiry {
-            config = config.segment_age(EXPIRY_STEP).segment_roll_timer(true);
-            config = config.max_compaction_lag(EXPIRY_STEP).delete_retention(EXPIRY_STEP);
+        if let Some(step) = self.expiry_step {
+            config = config.segment_age(step).max_compaction_lag(step).delete_retention(step);
         }
         self.compression.into_iter().fold(config, TopicConfig::compression_type)
+    }
+
+    /// Returns the time after which the sync of a record that no thread waits for is due, if `later` records follow it (D2).
+    fn sync_delay(&self, later: u64) -> Option<Duration> {
+        match self.durability {
+            Durability::Os => None,
+            Durability::Interval if self.flush_messages.is_some_and(|count| count <= later + 1) => Some(Duration::ZERO),
+            Durability::Interval => Some(self.flush_interval),
+            _ => Some(UNAWAITED_SYNC_DELAY),
+        }
     }
 
     pub(crate) fn batch_bytes_max(&self) -> usize {
@@ -107,14 +125,10 @@ impl Topics {
         self.settings_since(topic, since).map(|settings| settings.durability).min().unwrap_or(Durability::Os)
     }
 
-    /// Returns the free time within which a topic must sync a record that was sent at `since` (D2).
-    pub(crate) fn sync_delay_since(&self, topic: usize, since: Moment) -> Duration {
-        let is_eager = |it: Settings| it.flushes_each_record && it.durability == Durability::Interval;
-        match self.durability_since(topic, since) {
-            Durability::Os => Duration::MAX,
-            _ if self.settings_since(topic, since).all(is_eager) => FLUSH_INTERVAL / 4,
-            _ => 2 * FLUSH_INTERVAL,
-        }
+    /// Returns the free time within which a topic must sync a record that was sent at `since`, and that `later` records follow (D2).
+    pub(crate) fn sync_delay_since(&self, topic: usize, since: Moment, later: u64) -> Duration {
+        let delays = self.settings_since(topic, since).map(|it| it.sync_delay(later).unwrap_or(Duration::MAX));
+        delays.max().unwrap_or(Duration::MAX).saturating_add(LATENESS_MAX)
     }
 
     /// Checks what a new process finds of a topic. Afterwards, no earlier change of it is in doubt.

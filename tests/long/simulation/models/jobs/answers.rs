@@ -7,19 +7,23 @@ use thalweg::queue::{DeadLetter, JobId, JobStatus};
 use thalweg::scheduler::{has_reached, reach};
 
 use super::recurring::RECURRENCE_MS;
-use super::{Ending, FREE_SLACK, Job, JobKey, Jobs, Run, SHORT_OUTCOME_RETENTION, SLACK};
+use super::{Ending, FREE_SLACK, Job, JobKey, Jobs, Run, SLACK};
+use crate::allowances::Allowance;
 use crate::history::Moment;
 use crate::known_faults::KnownFault;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
+use crate::models::has_reached_since;
 use crate::plan::Feature;
 
 /// The number of power cuts that a directory tells apart in a run that lowers it. Jobs that are older than those become unknown.
 const CRASHES_MAX_IF_LOWERED: usize = 3;
 
-/// Returns whether a full store may have ended the windows of keys.
-fn may_have_lost_windows() -> bool {
-    has_reached("a full store gives up windows")
+/// Returns whether a full store may have ended the window of a job's key.
+fn may_have_lost_window(job: &Job) -> bool {
+    let has_given_up =
+        job.runs.first().is_some_and(|run| has_reached_since("a full store gives up windows", run.start));
+    Allowance::WindowGivenUp.applies(has_given_up)
 }
 
 /// Returns the error of a handler. Its end says what has gone wrong, as in a chain of causes.
@@ -33,6 +37,7 @@ impl Jobs {
             return;
         }
         self.confirm(number, id, now);
+        self.jobs[number].push_end = Some(now);
         let (Some(key), pushed) = (self.jobs[number].options.key, self.jobs[number].pushed) else { return };
         for other in (0..self.jobs.len()).filter(|other| *other != number) {
             let (job, new) = (&self.jobs[other], &self.jobs[number]);
@@ -49,7 +54,7 @@ impl Jobs {
                     (self.jobs[other].cancelled, self.jobs[other].is_only_replaced) = (Some(now), true)
                 }
                 JobKey::Window(_) if job.status_before(pushed) == Some("done") && !job.may_be_cancelled => {
-                    assert!(may_have_lost_windows(), "job#{number} is stored during the window of job#{other}")
+                    assert!(may_have_lost_window(job), "job#{number} is stored during the window of job#{other}")
                 }
                 _ => {
                     let may_be_removed =
@@ -85,7 +90,7 @@ impl Jobs {
         let has_window =
             matches!(job.options.key, Some(JobKey::Window(_))) && job.crashes == 0 && !self.is_disturbed(job);
         self.may_be_dead(job, now)
-            || (!has_window || may_have_lost_windows()) && job.runs.iter().any(Run::has_succeeded)
+            || (!has_window || may_have_lost_window(job)) && job.runs.iter().any(Run::has_succeeded)
     }
 
     /// Returns whether the jobs of the queue may have held as many keys as they are allowed since `since`.
@@ -176,22 +181,35 @@ impl Jobs {
             return;
         }
         self.check_is_due(number, status, start);
+        self.check_reported_delay(number, status, now);
         match status {
-            JobStatus::Unknown => return self.check_may_be_unknown(number, start, now),
+            JobStatus::Unknown => {
+                self.jobs[number].is_lost = self.check_may_be_unknown(number, start, now);
+                return self.check_replacements();
+            }
             JobStatus::Done { result } => self.check_result(number, result.as_deref(), now),
             JobStatus::Cancelled => assert!(job.may_be_cancelled, "job#{number} is cancelled without a request"),
             JobStatus::Dead { last_failure, .. } => {
                 assert!(self.may_be_dead(job, now), "job#{number} is dead with attempts left");
+                let has_failed = |run: &&Run| !run.has_succeeded() && run.ending() != Some(Ending::Interrupted);
+                let is_rejected = job.runs.iter().any(|run| run.ending() == Some(Ending::Rejected));
+                let has_attempts = job.runs.iter().filter(has_failed).count() < self.max_attempts(job);
+                Allowance::DeathAfterInterruption.applies(has_attempts && !is_rejected);
                 self.check_failure_reason(number, last_failure);
             }
             JobStatus::Retrying { last_failure: Some(reason), .. } => self.check_failure_reason(number, reason),
             _ => {}
         }
         assert!(job.absence.is_none(), "job#{number} is {status}, but {}", job.absence.unwrap());
-        // A handler that overruns can still succeed.
-        let is_late_success = is_done && job.runs.iter().any(|run| run.may_have_timed_out(now));
-        let earlier = job.status_before(start).filter(|_| !is_late_success).unwrap_or(status.name());
-        assert!(earlier == status.name(), "job#{number} was {earlier}, and is now {status}");
+        let earlier = job.status_before(start).unwrap_or(status.name());
+        assert!(
+            earlier == status.name()
+                || Allowance::SuccessAfterTimeout
+                    .applies(is_done && job.runs.iter().any(|run| run.may_have_timed_out(now)))
+                || Allowance::CancellationThatFailed
+                    .applies(earlier == "done" && *status == JobStatus::Cancelled && job.has_failed_cancel),
+            "job#{number} was {earlier}, and is now {status}"
+        );
         let job = &mut self.jobs[number];
         // A job that a reset repeats can keep its old status until it starts.
         let may_repeat = job.pushed < self.rewound && *status != JobStatus::Cancelled;
@@ -203,6 +221,24 @@ impl Jobs {
             job.ended = Some((now, status.name()));
             job.is_end_durable = matches!(status, JobStatus::Done { result: Some(_) });
         }
+        self.check_replacements();
+    }
+
+    /// Checks that each job which only a `replace` push can have cancelled has a successor that was not lost (D30).
+    fn check_replacements(&self) {
+        let is_replaced = |job: &Job| {
+            job.status_before(Moment::NEVER) == Some("cancelled") && !job.is_cancel_requested && !job.may_be_purged
+        };
+        for (number, job) in self.jobs.iter().enumerate().filter(|(_, job)| is_replaced(job)) {
+            let may_be_successor = |(index, other): (usize, &Job)| {
+                // A redrive or a reset can put an earlier version after a later one.
+                let may_be_later = other.push_end.is_none_or(|end| job.pushed < end)
+                    || other.redriven.or(job.redriven).is_some()
+                    || other.pushed < self.rewound;
+                index != number && other.options.key == job.options.key && may_be_later && !other.is_lost
+            };
+            assert!(self.jobs.iter().enumerate().any(may_be_successor), "D30: the successor of job#{number} is lost");
+        }
     }
 
     fn check_result(&self, number: usize, result: Option<&[u8]>, now: Moment) {
@@ -213,10 +249,10 @@ impl Jobs {
         let ending = Some(Ending::Succeeded { has_result: result.is_some() });
         let is_explained = self.jobs[number].runs.iter().any(|run| run.ending() == ending);
         let may_have_expired = || self.may_have_expired(&self.jobs[number], now);
-        let last_full = self.environment.faults.last_lack_of_space().max(self.last_full_store);
-        let may_have_lacked_space = || self.jobs[number].runs.iter().any(|run| Some(run.start) < last_full);
+        let was_omitted =
+            || self.jobs[number].runs.iter().any(|run| has_reached_since("a result is omitted", run.start));
         assert!(
-            is_explained || may_have_expired() || may_have_lacked_space(),
+            is_explained || may_have_expired() || Allowance::OmittedResult.applies(was_omitted()),
             "D29: job#{number} is done without its result"
         );
     }
@@ -238,17 +274,19 @@ impl Jobs {
         let may_have_ended_unseen = job.may_be_cancelled || 0 < self.attempts_without_run(job);
         let earliest_end = job.runs.first().filter(|_| !may_have_ended_unseen).map_or(job.pushed, |run| run.start);
         // The queue counts whole milliseconds.
-        let is_old = earliest_end.time + SHORT_OUTCOME_RETENTION <= now.time + Duration::from_millis(1)
+        let is_old = earliest_end.time + self.environment.plan.times.outcome_retention
+            <= now.time + Duration::from_millis(1)
             || job.recurs_at.is_some() && may_have_ended_unseen;
         // An open measures the downtime by the wall clock, and a small step forward counts as time that has passed.
         let clock = &self.environment.clock;
         let may_seem_old = clock.has_jumped_forward_since(earliest_end)
             || earliest_end < self.process_start && clock.has_jumped_since(earliest_end);
-        self.environment.plan.has(Feature::ShortRetention) && (is_old || may_seem_old)
-            || has_reached("a full store gives up outcomes")
+        self.environment.plan.has(Feature::ShortRetention)
+            && (is_old || Allowance::OutcomeExpiredByWrongClock.applies(may_seem_old))
+            || Allowance::OutcomeGivenUp.applies(has_reached_since("a full store gives up outcomes", earliest_end))
     }
 
-    fn attempts_without_run(&self, job: &Job) -> usize {
+    pub(super) fn attempts_without_run(&self, job: &Job) -> usize {
         job.crashes + self.environment.faults.count(Need::Deliveries, job.pushed)
     }
 
@@ -265,7 +303,8 @@ impl Jobs {
             || self.max_attempts(job) <= job.runs.iter().filter(has_failed).count() + self.attempts_without_run(job)
     }
 
-    fn check_may_be_unknown(&self, number: usize, start: Moment, now: Moment) {
+    /// Returns whether only the loss of its record explains that a job is unknown.
+    fn check_may_be_unknown(&self, number: usize, start: Moment, now: Moment) -> bool {
         let job = &self.jobs[number];
         let may_have_ended =
             job.may_be_cancelled || job.runs.iter().any(Run::has_succeeded) || self.may_be_dead(job, now);
@@ -283,14 +322,19 @@ impl Jobs {
             || self.environment.clock.is_near_jump(job.pushed_at)
             || job.recurs_at > Some(timestamp());
         let may_precede_history = self.environment.plan.may_lower_caps() && CRASHES_MAX_IF_LOWERED <= job.power_cuts;
-        let may_be_forgotten = self.may_have_expired(job, now)
-            || !has_result
-                && (may_precede_history
-                    || may_lack_outcome
-                    || may_be_before_purge
-                    || may_lack_push_time
-                    || may_have_wrong_time);
-        if job.is_stored_before(start) && !(may_have_ended && may_be_forgotten) {
+        let may_be_forgotten = || {
+            self.may_have_expired(job, now)
+                || !has_result
+                    && (Allowance::UnknownBeforeHistory.applies(may_precede_history)
+                        || Allowance::UnknownWithoutOutcome.applies(may_lack_outcome)
+                        || Allowance::UnknownBeforePurge.applies(may_be_before_purge)
+                        || Allowance::UnknownWithoutPushTime.applies(may_lack_push_time)
+                        || Allowance::UnknownWithWrongTime.applies(may_have_wrong_time))
+        };
+        if job.may_be_purged || may_have_ended && may_be_forgotten() {
+            return false;
+        }
+        if job.is_stored_before(start) {
             let symptom = format!("D21: job#{number} is unknown");
             // The queue also forgets the position of each scheduled job that is run now.
             let is_forgotten = |other: &Job| {
@@ -310,6 +354,15 @@ impl Jobs {
             );
             KnownFault::ScatteredJobsAreForgottenEarly.report(symptom);
         }
+        !may_have_ended || !has_reached("forgotten ranges are merged")
+    }
+
+    /// Returns a job that is dead, and has no letter among `dead_letters` (D24).
+    pub(crate) fn find_job_without_letter(&self, dead_letters: &[DeadLetter], skips_redriven: bool) -> Option<usize> {
+        let has_letter = |job: &Job| dead_letters.iter().chain(&self.discarded).any(|letter| letter.job_id() == job.id);
+        let is_dead =
+            |job: &Job| job.status_before(Moment::NEVER) == Some("dead") && job.is_stored_before(Moment::NEVER);
+        self.find(|job| is_dead(job) && !(skips_redriven && job.redriven.is_some()) && !has_letter(job))
     }
 
     /// Checks the queue after all jobs have ended.
@@ -320,9 +373,7 @@ impl Jobs {
             number.inspect(|number| self.check_failure_reason(*number, &letter.message));
         }
         self.check_no_occurrence_is_omitted(dead_letters);
-        let has_letter = |job: &Job| dead_letters.iter().any(|letter| letter.job_id() == job.id);
-        let lacks_letter = |job: &Job| job.status_before(Moment::NEVER) == Some("dead") && !has_letter(job);
-        let lost = self.find(|job| lacks_letter(job) && job.is_stored_before(Moment::NEVER));
+        let lost = self.find_job_without_letter(dead_letters, false);
         assert!(lost.is_none(), "D24: job#{} is dead, but has no dead letter", lost.unwrap());
         for &(old, new, redriven) in &self.redriven_versions {
             let has_run = |job: &Job| job.runs.iter().any(|run| redriven < run.start);
@@ -355,7 +406,9 @@ impl Jobs {
             let may_overlap = self.find(may_be_unfinished).is_some() || unseen_letters().next().is_some();
             let may_be_purged = self.purges.is_some_and(|purges| decided.start.time < purges.end.time + SLACK);
             assert!(
-                has_job || may_be_purged || may_overlap && !self.environment.plan.allows_overlap,
+                has_job
+                    || may_overlap && !self.environment.plan.allows_overlap
+                    || Allowance::OccurrenceRemovedByPurge.applies(may_be_purged),
                 "D31: the occurrence at {due} has no job, although it was due between {:?} and {:?}",
                 decided.start.time,
                 decided.end.time

@@ -14,31 +14,24 @@ use std::time::Duration;
 
 use thalweg::Durability;
 use thalweg::queue::{DeadLetter, JobId, Priority};
-use thalweg::scheduler::{has_reached, reach};
+use thalweg::scheduler::reach;
 
 use self::recurring::Recurring;
 use super::clock::timestamp;
 use super::faults::Need;
 use super::register::Register;
 use super::schedule::SCHEDULE_INDEX_MAX_IF_LOWERED;
-use super::{Environment, Restart, Span};
-use crate::history::Moment;
+use super::{Environment, Restart, Span, has_reached_since};
+use crate::history::{LATENESS_MAX, Moment, STEP_TIME_MAX};
 use crate::plan::Feature;
 
-pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const RAISED_JOB_TIMEOUT: Duration = Duration::from_secs(60);
-pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-pub(crate) const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
-pub(crate) const CANCEL_GRACE: Duration = Duration::from_millis(500);
-pub(crate) const SHORT_OUTCOME_RETENTION: Duration = Duration::from_secs(3);
-pub(crate) const RATE_BURST: usize = 8;
-pub(crate) const STARTS_PER_SECOND: usize = 2;
 
 /// The longest time between the acquisition of a job and the start of its handler, or between its end and the queue's reaction.
-const SLACK: Duration = Duration::from_millis(1500);
+const SLACK: Duration = STEP_TIME_MAX;
 
 /// The same in free time.
-const FREE_SLACK: Duration = Duration::from_millis(50);
+const FREE_SLACK: Duration = LATENESS_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobKey {
@@ -88,6 +81,11 @@ struct Run {
     end: Option<(Moment, Ending)>,
     /// The delay that the handler has chosen with its failure.
     retry_after: Option<Duration>,
+    timeout: Duration,
+    /// Whether its worker has waited for the acknowledgement of its end.
+    is_acknowledged: bool,
+    /// The delay that a later process must keep after this run.
+    stored_delay: Option<Duration>,
 }
 
 #[derive(Clone, Default)]
@@ -112,6 +110,13 @@ struct Job {
     absence: Option<&'static str>,
     runs: Vec<Run>,
     may_be_cancelled: bool,
+    /// Whether `cancel` was called. Otherwise only a purge or a `replace` push can have cancelled it.
+    is_cancel_requested: bool,
+    has_failed_cancel: bool,
+    /// When its push has succeeded.
+    push_end: Option<Moment>,
+    /// Whether a crash is known to have lost its record.
+    is_lost: bool,
     /// When a cancellation was known to be durable.
     cancelled: Option<Moment>,
     /// Whether only a `replace` push has cancelled the job, so that the loss of that push revives it.
@@ -138,6 +143,7 @@ pub(crate) struct Jobs {
     environment: Arc<Environment>,
     jobs: Vec<Job>,
     is_paused: Register<bool>,
+    retry_backoff: Register<Duration>,
     /// The job of each occurrence of the recurring entry, by its due time.
     occurrences: BTreeMap<i64, usize>,
     /// For each declaration of that entry, the times before it at which no process was running.
@@ -158,6 +164,8 @@ pub(crate) struct Jobs {
     /// The end of the last reset to the start of the queue, which makes finished jobs run again.
     rewound: Moment,
     process_start: Moment,
+    /// When this process had opened the queue.
+    opened: Moment,
     /// The first restart after which new jobs may have got the offsets of lost ones.
     first_loss: Moment,
     /// The latest time that the wall clock had shown at each event that counts in [`Job::crashes`].
@@ -193,7 +201,7 @@ impl Run {
     }
 
     fn may_have_timed_out(&self, now: Moment) -> bool {
-        JOB_TIMEOUT < self.duration(now) + SLACK
+        self.timeout < self.duration(now) + SLACK
     }
 }
 
@@ -217,6 +225,7 @@ impl Jobs {
             environment: Arc::clone(environment),
             jobs: Vec::new(),
             is_paused: Register::default(),
+            retry_backoff: Register::default(),
             occurrences: BTreeMap::new(),
             downtimes: Vec::new(),
             last_process_end: i64::MAX,
@@ -229,6 +238,7 @@ impl Jobs {
             timeout_change: None,
             rewound: Moment::default(),
             process_start: Moment::default(),
+            opened: Moment::default(),
             first_loss: Moment::NEVER,
             crash_times: Vec::new(),
             purges: None,
@@ -241,6 +251,10 @@ impl Jobs {
             is_closing: false,
             is_being_deleted: false,
         }
+    }
+
+    pub(crate) fn on_open(&mut self, now: Moment) {
+        self.opened = now;
     }
 
     pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
@@ -328,11 +342,22 @@ impl Jobs {
         assert!(job.absence.is_none(), "job#{number} exists, but {}", job.absence.unwrap());
         assert!(*job.id.get_or_insert(id) == id, "D27: the id of job#{number} has changed");
         job.stored.get_or_insert(now);
+        job.is_lost = false;
     }
 
     pub(crate) fn end_run(&mut self, number: usize, start: Moment, ending: Ending, now: Moment) {
         self.check_progress(now);
         self.jobs[number].runs.iter_mut().find(|run| run.start == start).unwrap().end = Some((now, ending));
+    }
+
+    /// Records that a worker has waited for the acknowledgement of the run that has followed `taken` (D23).
+    pub(crate) fn confirm_end_of_run(&mut self, number: usize, taken: Moment) {
+        if let [.., earlier, _] = self.jobs[number].runs[..]
+            && taken < earlier.start
+        {
+            return; // the last run may be another worker's
+        }
+        self.jobs[number].runs.last_mut().into_iter().for_each(|run| run.is_acknowledged = run.end.is_some());
     }
 
     /// Records that a worker has waited for the acknowledgement of a success (D23).
@@ -343,10 +368,18 @@ impl Jobs {
     }
 
     pub(crate) fn begin_cancel(&mut self, number: usize) {
-        self.jobs[number].may_be_cancelled = true;
+        (self.jobs[number].may_be_cancelled, self.jobs[number].is_cancel_requested) = (true, true);
         if self.is_redriving {
             reach("a job is cancelled during a redrive");
         }
+    }
+
+    pub(crate) fn on_failed_cancel(&mut self, number: usize) {
+        self.jobs[number].has_failed_cancel = true;
+    }
+
+    pub(crate) fn retry_backoffs(&mut self) -> &mut Register<Duration> {
+        &mut self.retry_backoff
     }
 
     pub(crate) fn pauses(&mut self) -> &mut Register<bool> {
@@ -405,8 +438,11 @@ impl Jobs {
     pub(crate) fn end_purge(&mut self, start: Option<Moment>, now: Moment) {
         self.is_purging = false;
         self.end_removal(now);
-        let is_undisturbed = start.is_some_and(|start| !self.environment.faults.disturbs(Need::Queue, start));
-        if is_undisturbed && !has_reached("a purge drops a dead job without its letter") {
+        let keeps_dead_jobs = |start| {
+            !self.environment.faults.disturbs(Need::Queue, start)
+                && !has_reached_since("a purge drops a dead job without its letter", start)
+        };
+        if start.is_some_and(keeps_dead_jobs) {
             self.dead_before_purge.iter().for_each(|number| self.jobs[*number].may_be_purged = false);
         }
         for job in self.jobs.iter_mut().filter(|job| job.stored.is_some() && job.stored < start) {
@@ -456,6 +492,7 @@ impl Jobs {
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
+        self.keep_delays(restart);
         let Environment { plan, faults, clock } = &*self.environment;
         let (may_lose_unsynced, is_synced) =
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
@@ -484,7 +521,11 @@ impl Jobs {
             job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
             job.hurried = job.hurried.map(|hurried| hurried.min(restart.at));
             job.made_due = job.made_due.filter(|call| restart.keep(Some(call.end)).is_some());
-            job.crashes += if job.ended.is_none() { crashes(job.pushed) } else { 0 };
+            job.crashes += match job.ended {
+                None => crashes(job.pushed),
+                Some((_, "dead")) => faults.count(Need::Deliveries, job.pushed), // these may explain its death
+                Some(_) => 0,
+            };
             job.was_disturbed |= faults.disturbs(Need::Queue, job.pushed);
             job.power_cuts += usize::from(restart.is_power_cut || looks_like_loss || plan.has(Feature::Repairs));
             job.wait = Duration::ZERO;
@@ -500,6 +541,7 @@ impl Jobs {
             self.first_loss = self.first_loss.min(restart.at);
         }
         self.is_paused.restart(restart);
+        self.retry_backoff.restart(restart);
         self.redriven_versions.clear();
         self.hurrying.clear();
         self.recurring.restart(restart);

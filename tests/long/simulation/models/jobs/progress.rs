@@ -2,18 +2,23 @@
 
 use std::time::Duration;
 
-use thalweg::scheduler::has_reached;
+use thalweg::Durability;
+use thalweg::queue::JobStatus;
+use thalweg::scheduler::reach;
 
-use super::{
-    Ending, JOB_TIMEOUT, Job, Jobs, RAISED_JOB_TIMEOUT, RETRY_BACKOFF, RETRY_BACKOFF_MAX, Run, STARTS_PER_SECOND,
-};
+use super::{Ending, FREE_SLACK, Job, Jobs, RAISED_JOB_TIMEOUT, Run};
+use crate::allowances::Allowance;
 use crate::history::Moment;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
+use crate::models::{Restart, has_reached_since};
 use crate::plan::Feature;
 
-/// The free time for which a healthy job may wait beside an idle worker. Several of the engine's timers tick once a second.
-const WAIT_MAX: Duration = Duration::from_millis(1500);
+/// The free time within which the engine notices a jump of the clock or room in the store, or repeats what has failed.
+const RECHECK_TIME: Duration = Duration::from_millis(1100);
+
+/// The time after which a worker looks again at a job that another job has kept from starting.
+const DEFERRAL_TIME: Duration = Duration::from_millis(200);
 
 impl Job {
     /// Returns whether the job may wait for a retry, or for its key.
@@ -54,13 +59,15 @@ impl Jobs {
         let may_be_paused = self.is_paused.possible_values(|at| at < since).any(|is_paused| is_paused);
         let last_start =
             self.jobs.iter().filter_map(|job| job.runs.last()).map(|run| run.start).max().unwrap_or_default();
-        let start_interval = Duration::from_secs(1) / STARTS_PER_SECOND as u32;
         let may_be_rate_limited =
-            plan.has(Feature::RateLimit) && since.time < last_start.max(self.process_start).time + start_interval;
+            plan.has(Feature::RateLimit) && since.time < last_start.max(self.opened).time + plan.times.start_interval;
         let locks = running + faults.count_within(Need::Queue, self.lock_time(), since);
         if may_be_paused || may_be_rate_limited || self.workers <= running || plan.record_locks <= locks {
             return;
         }
+        let was_disturbed = faults.may_delay_work()
+            || clock.has_jumped_since(self.process_start)
+            || Some(self.process_start) < self.last_full_store;
         for number in 0..self.jobs.len() {
             if !self.could_start(number, since, now, wall_clock_then, running) {
                 continue;
@@ -68,28 +75,52 @@ impl Jobs {
             if self.jobs[number].options.due.is_some() && self.may_fill_schedule_index() {
                 continue; // `settle_queue` reports this known fault
             }
-            let wait = &mut self.jobs[number].wait;
+            let Job { wait, options, .. } = &mut self.jobs[number];
             *wait += now.free_since(since);
-            assert!(*wait <= WAIT_MAX, "the healthy job#{number} has waited {wait:.1?} beside an idle worker");
+            let has_conflicts = options.key.is_some()
+                || options.due.is_some()
+                || options.record_key.is_some() && plan.has(Feature::KeyLimit) && plan.has(Feature::Priorities);
+            assert!(
+                *wait <= FREE_SLACK
+                    || Allowance::DeferredJob.applies(has_conflicts && *wait <= DEFERRAL_TIME + FREE_SLACK)
+                    || Allowance::LateJobAfterDisturbance.applies(was_disturbed && *wait <= RECHECK_TIME),
+                "the healthy job#{number} has waited {wait:.1?} beside an idle worker"
+            );
         }
     }
 
     /// Returns how long a job keeps its lock if its delivery or its end could not be written.
     fn lock_time(&self) -> Duration {
-        if self.timeout_change.is_some() { RAISED_JOB_TIMEOUT } else { JOB_TIMEOUT }
+        if self.timeout_change.is_some() { RAISED_JOB_TIMEOUT } else { self.environment.plan.times.job_timeout }
     }
 
     /// Returns whether the retry of a job, or the end of its postponement, was due at `since`.
     fn is_due_again(&self, job: &Job, since: Moment) -> bool {
         let last = self.undisturbed_runs(job).last().filter(|run| !run.may_have_timed_out(since));
-        let Some((end, ending)) = last.and_then(|run| run.end) else { return false };
+        let Some((run, (end, ending))) = last.and_then(|run| Some((run, run.end?))) else { return false };
         let wait = match ending {
             Ending::Postponed(time) => time,
-            Ending::Failed => last.and_then(|run| run.retry_after).unwrap_or(RETRY_BACKOFF_MAX),
+            Ending::Failed => run.retry_after.unwrap_or_else(|| self.longest_backoff(job, run)),
             _ => return false,
         };
-        let wait = if has_reached("retries share a due time") { 2 * wait + Duration::from_secs(1) } else { wait };
-        end.time + wait < since.time && !self.may_be_dead(job, since)
+        let may_share_due_time = || {
+            has_reached_since("retries share a due time", run.start)
+                && since.time <= end.time + 2 * wait + Duration::from_secs(1)
+        };
+        end.time + wait < since.time
+            && !self.may_be_dead(job, since)
+            && !Allowance::SharedDueTime.applies(may_share_due_time())
+    }
+
+    /// Returns the backoff before the jitter, for a job that has used `attempts`.
+    fn backoff(&self, first: Duration, attempts: usize) -> Duration {
+        self.environment.plan.times.retry_backoff_max.min(first * attempts.min(10).pow(4) as u32)
+    }
+
+    fn longest_backoff(&self, job: &Job, run: &Run) -> Duration {
+        let first = self.retry_backoff.possible_values(|at| at < run.start).max().unwrap();
+        let attempts = job.runs.len() + self.attempts_without_run(job);
+        self.environment.plan.times.retry_backoff_max.min(self.backoff(first, attempts) * 11 / 10)
     }
 
     /// Returns whether a job is waiting for a run, and nothing of its own has kept it from starting since `since`.
@@ -136,25 +167,69 @@ impl Jobs {
 
     fn shortest_delay(&self, job: &Job, run: &Run, ending: Ending) -> Duration {
         let failures = self.undisturbed_runs(job).filter(|run| run.ending() == Some(Ending::Failed)).count();
+        let first = self.retry_backoff.possible_values(|at| at < run.start).min().unwrap();
         match ending {
             Ending::Postponed(time) => time,
-            Ending::Failed => {
-                run.retry_after.unwrap_or(RETRY_BACKOFF_MAX.min(RETRY_BACKOFF * failures.pow(4) as u32) * 9 / 10)
-            }
+            Ending::Failed => run.retry_after.unwrap_or(self.backoff(first, failures) * 9 / 10),
             _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns the end of a job's last run, and the time for which the job must wait after it.
+    fn required_delay(&self, job: &Job, now: Moment) -> Option<(Moment, Duration)> {
+        let (run, (end, ending)) = job.runs.last().and_then(|run| Some((run, run.end?)))?;
+        if run.start < self.process_start {
+            // A new process goes by the wall clock.
+            let is_plain = !self.environment.clock.has_jumped_since(run.start)
+                && self.rewound < run.start
+                && job.redriven < Some(run.start);
+            return Some((end, run.stored_delay.filter(|_| is_plain)?));
+        }
+        let is_judged =
+            self.undisturbed_runs(job).any(|other| other.start == run.start) && !run.may_have_timed_out(now);
+        is_judged.then(|| (end, self.shortest_delay(job, run, ending)))
+    }
+
+    /// Checks that a job which must still wait reports that time.
+    pub(super) fn check_reported_delay(&self, number: usize, status: &JobStatus, now: Moment) {
+        let job = &self.jobs[number];
+        let Some((end, wait)) = self.required_delay(job, now).filter(|(end, _)| job.hurried < Some(*end)) else {
+            return;
+        };
+        let left = (end.time + wait).saturating_sub(now.time).as_millis() as i64;
+        let is_early = match status {
+            JobStatus::Retrying { next_attempt_at, .. } => *next_attempt_at + 2 < timestamp() + left,
+            status => *status == JobStatus::Waiting,
+        };
+        let is_judged = 2 < left && !self.environment.clock.has_jumped_since(end);
+        assert!(!is_judged || !is_early, "job#{number} is {status:?}, but must wait for another {left} ms");
+        if is_judged && end < self.process_start {
+            reach("a retry waits beyond a restart");
+        }
+    }
+
+    /// Keeps the delays that an ending process has stored (D23).
+    pub(super) fn keep_delays(&mut self, restart: &Restart) {
+        let may_lose_unsynced = restart.may_lose_unsynced(Need::Queue, &self.environment.faults);
+        for number in 0..self.jobs.len() {
+            let job = &self.jobs[number];
+            let is_synced = job.runs.last().is_some_and(|run| run.is_acknowledged)
+                && self.environment.plan.queue_durability == Durability::Fsync;
+            let is_written = |end| !may_lose_unsynced && FREE_SLACK < restart.stopped.free_since(end);
+            let delay = self.required_delay(job, restart.stopped);
+            let delay = delay.filter(|(end, _)| !restart.is_restore() && (is_synced || is_written(*end)));
+            if let Some(run) = self.jobs[number].runs.last_mut() {
+                run.stored_delay = delay.map(|(_, time)| time);
+            }
         }
     }
 
     /// Checks that a retry or a postponed job has waited for as long as it must.
     pub(super) fn check_has_waited(&self, number: usize, now: Moment) {
         let job = &self.jobs[number];
-        let Some((run, (end, ending))) = job.runs.last().and_then(|run| Some((run, run.end?))) else { return };
-        let wait = self.shortest_delay(job, run, ending);
-        let is_judged =
-            self.undisturbed_runs(job).any(|other| other.start == run.start) && !run.may_have_timed_out(now);
-        assert!(
-            !is_judged || job.hurried > Some(end) || end.time + wait <= now.time + Duration::from_millis(1),
-            "job#{number} starts again before {wait:?}"
-        );
+        let Some((end, wait)) = self.required_delay(job, now).filter(|(end, _)| job.hurried < Some(*end)) else {
+            return;
+        };
+        assert!(end.time + wait <= now.time + Duration::from_millis(1), "job#{number} starts again before {wait:?}");
     }
 }

@@ -4,15 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use thalweg::queue::{JobId, MissedRuns, Priority};
-use thalweg::scheduler::{has_reached, reach, wall_clock};
+use thalweg::scheduler::{reach, wall_clock};
 
 use super::recurring::RECURRENCE_MS;
-use super::{
-    CANCEL_GRACE, Ending, FREE_SLACK, JOB_TIMEOUT, Job, JobKey, JobOptions, Jobs, RATE_BURST, Run, SLACK,
-    STARTS_PER_SECOND,
-};
+use super::{Ending, FREE_SLACK, Job, JobKey, JobOptions, Jobs, Run, SLACK};
+use crate::allowances::Allowance;
 use crate::history::Moment;
 use crate::models::faults::Need;
+use crate::models::has_reached_since;
 use crate::plan::Feature;
 
 impl Jobs {
@@ -56,9 +55,11 @@ impl Jobs {
         // The jobs of several missed runs are pushed together.
         let is_catching_up = matches!(self.environment.plan.missed_runs, MissedRuns::UpTo(_));
         self.environment.plan.allows_overlap
-            || is_catching_up
-            || has_reached("a recurring job has too many runs")
-            || self.environment.clock.has_jumped_since(earlier.pushed)
+            || Allowance::OverlapWhileCatchingUp.applies(
+                is_catching_up
+                    || has_reached_since("a recurring job has too many runs", self.process_start)
+                    || self.environment.clock.has_jumped_since(earlier.pushed),
+            )
     }
 
     /// Returns the payload with which a process that has started at `now` declares the recurring entry.
@@ -99,7 +100,15 @@ impl Jobs {
             self.check_was_not_starved(number, now);
         }
         self.jobs[number].wait = Default::default();
-        self.jobs[number].runs.push(Run { start: now, end: None, retry_after: None });
+        let timeout = self.environment.plan.times.job_timeout;
+        self.jobs[number].runs.push(Run {
+            start: now,
+            end: None,
+            retry_after: None,
+            timeout,
+            is_acknowledged: false,
+            stored_delay: None,
+        });
     }
 
     fn check_job_may_start(&self, number: usize, now: Moment) {
@@ -129,7 +138,7 @@ impl Jobs {
             !runs().any(|run| is_final(run) && !run.may_have_timed_out(now)),
             "job#{number} starts after its last run"
         );
-        let has_timed_out = |run: &Run| JOB_TIMEOUT - Duration::from_millis(50) < run.duration(now);
+        let has_timed_out = |run: &Run| run.timeout - FREE_SLACK < run.duration(now);
         let attempts = runs()
             .filter(|run| run.ending() == Some(Ending::Failed) || has_timed_out(run) && self.timeout_change.is_none());
         assert!(attempts.count() < self.max_attempts(job), "job#{number} starts although it has used all attempts");
@@ -255,17 +264,23 @@ impl Jobs {
         if self.environment.plan.has(Feature::RateLimit) {
             // An open measures the downtime by the wall clock.
             let since = self.process_start.min(self.environment.clock.last_jump());
-            let mut ages: Vec<_> = self
+            let mut starts: Vec<_> = self
                 .jobs
                 .iter()
                 .flat_map(|job| &job.runs)
                 .filter(|run| since < run.start)
-                .map(|run| now.time - run.start.time)
+                .map(|run| run.start)
                 .collect();
-            ages.sort_unstable();
-            let allowed = |age: Duration| RATE_BURST + (age + SLACK).as_millis() as usize * STARTS_PER_SECOND / 1000;
+            starts.sort_unstable();
+            let (plan, is_disturbed) = (&self.environment.plan, self.environment.faults.has_failure());
+            // The earliest of these starts can be that much later than its acquisition.
+            let slack = |start: Moment| if is_disturbed { SLACK } else { start.step_time() };
+            let allowed = |start: Moment| {
+                plan.rate_burst
+                    + (now.time - start.time + slack(start)).div_duration_f64(plan.times.start_interval) as usize
+            };
             assert!(
-                ages.iter().zip(2..).all(|(age, starts)| starts <= allowed(*age)),
+                starts.iter().rev().zip(2..).all(|(start, count)| count <= allowed(*start)),
                 "job#{number} exceeds the rate limit"
             );
         }
@@ -285,11 +300,15 @@ impl Jobs {
     pub(crate) fn check_signal(&self, number: usize, start: Moment, now: Moment) {
         let job = &self.jobs[number];
         let has_timeout = self.timeout_change.is_none_or(|change| !self.is_before_acquisition(change.end, start));
-        let is_late = has_timeout && Run { start, end: None, retry_after: None }.may_have_timed_out(now);
+        let is_late =
+            has_timeout && start.time + self.environment.plan.times.job_timeout <= now.time + start.step_time();
         // A worker that fails closes its queue.
         let has_failed = self.environment.faults.disturbs(Need::Queue, self.process_start.max(job.pushed));
-        let has_cause = is_late || job.may_be_cancelled || job.may_be_purged || self.is_being_deleted || has_failed;
-        assert!(has_cause, "job#{number} is told to stop without a cause");
+        let has_cause = is_late || job.may_be_cancelled || job.may_be_purged || self.is_being_deleted;
+        assert!(
+            has_cause || Allowance::SignalAfterFault.applies(has_failed),
+            "job#{number} is told to stop without a cause"
+        );
     }
 
     /// Checks a handler that has not been dropped, and that has been told to stop if `is_signalled`.
@@ -304,9 +323,10 @@ impl Jobs {
         if self.is_being_deleted || self.environment.faults.disturbs(Need::Queue, start) || is_signalled && !is_async {
             return;
         }
-        let has_timed_out = self.timeout_change.is_none() && JOB_TIMEOUT + FREE_SLACK < now.free_since(start);
+        let times = &self.environment.plan.times;
+        let has_timed_out = self.timeout_change.is_none() && times.job_timeout + FREE_SLACK < now.free_since(start);
         assert!(!has_timed_out, "job#{number} outlives its timeout");
-        let grace = if is_signalled { CANCEL_GRACE } else { Duration::ZERO };
+        let grace = if is_signalled { times.cancel_grace } else { Duration::ZERO };
         // A job that is replaced is not interrupted.
         let job = &self.jobs[number];
         let cancelled =

@@ -1,0 +1,105 @@
+//! The cases in which a model accepts what would otherwise break a promise. Each has a cause, and applies only with evidence of it.
+//!
+//! A search prints how often each was needed. One that is common may excuse more than its cause, and one that is never needed can go.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+macro_rules! allowances {
+    ($($(#[$cause:meta])* $name:ident,)*) => {
+        #[derive(Clone, Copy, Debug)]
+        pub(crate) enum Allowance { $($(#[$cause])* $name,)* }
+
+        const ALL: &[Allowance] = &[$(Allowance::$name),*];
+    };
+}
+
+allowances! {
+    /// A call fails during a close.
+    ErrorDuringClose,
+    /// A call fails after a disk operation has failed in a part of the directory that the call needs.
+    ErrorAfterFault,
+    /// The store refuses a write, and has too little room for it by its own numbers.
+    RefusalOfFullStore,
+    /// The store refuses a record although much of it is given up, because other senders have taken what the call has freed.
+    RefusalAfterOthersTookSpace,
+    /// The same, because a fault has kept the call from freeing space.
+    RefusalAfterFault,
+    /// A full store accepts a record for which the call has freed space.
+    AdmissionAfterFreeing,
+    /// A full store accepts a record that has waited for its topic.
+    AdmissionBeforeTopicExists,
+    /// A full store accepts a record while a handler behind `take` is postponed, whose write it cannot tell from others (D41).
+    AdmissionAsFollowUp,
+    /// The store exceeds its bound by the state of groups, which no compaction frees.
+    BoundWithGroupState,
+    /// The store exceeds its bound after a fault or during a close.
+    BoundAfterFault,
+    /// A record waits for longer than it lingers, because of a fault or a missing topic.
+    LateRecordAfterFault,
+    /// A sender compacts a log for a second before a full store refuses its record.
+    LateSendAfterCompaction,
+    /// An offset has expired.
+    ExpiredOffset,
+    /// A record is copied again after the offsets of the copiers have expired.
+    CopyAfterExpiredOffset,
+    /// Two members own a partition, of which one may have been expelled.
+    PartitionOfExpelledMember,
+    /// A classic group exceeds its size by static members that are away.
+    GroupWithAbsentMembers,
+    /// A scheduled record is delivered again after a fault (D20).
+    RepeatedEntryAfterFault,
+    /// A scheduled record is late while the clock is wrong or a failure is retried, which the schedule checks once a second.
+    LateEntryAfterDisturbance,
+    /// A job is late for the same reason, or after the store was full.
+    LateJobAfterDisturbance,
+    /// A job is late, because a conflict over its key or its schedule has deferred it.
+    DeferredJob,
+    /// A retry is late because a full store has let it share a due time.
+    SharedDueTime,
+    /// A job is dead with fewer failed runs than attempts, because a crash or a failed write has used some.
+    DeathAfterInterruption,
+    /// A job that was reported as ended is done, because its handler has overrun and succeeded.
+    SuccessAfterTimeout,
+    /// A job that was done is cancelled, because a `cancel` that has failed took effect.
+    CancellationThatFailed,
+    /// A job is done without its result, which the engine has omitted for lack of space (D29).
+    OmittedResult,
+    /// A full store has given up outcomes since the job has ended (D41).
+    OutcomeGivenUp,
+    /// A full store has given up windows of keys since the job has succeeded (D41).
+    WindowGivenUp,
+    /// An outcome expires early by a clock that has jumped.
+    OutcomeExpiredByWrongClock,
+    /// A job is unknown because it is older than the power cuts that the directory remembers.
+    UnknownBeforeHistory,
+    /// A delayed or recurring job is unknown because a fault has kept its outcome from being stored.
+    UnknownWithoutOutcome,
+    /// A job is unknown after a purge that could record only its time.
+    UnknownBeforePurge,
+    /// A job is unknown because a fault has kept the time of its push from being stored.
+    UnknownWithoutPushTime,
+    /// A job is unknown because a wrong clock has given it a time that the queue has forgotten.
+    UnknownWithWrongTime,
+    /// Recurring jobs overlap, because missed runs are pushed together or the clock has jumped.
+    OverlapWhileCatchingUp,
+    /// An occurrence has no job, because a purge has removed it.
+    OccurrenceRemovedByPurge,
+    /// A handler is told to stop, because a fault has made its worker close the queue.
+    SignalAfterFault,
+}
+
+/// The counts of all runs and branches of this process.
+static COUNTS: [AtomicU64; ALL.len()] = [const { AtomicU64::new(0) }; ALL.len()];
+
+impl Allowance {
+    /// Returns `has_evidence`, and counts a use if that is true. Call it only once the rule itself has failed.
+    pub(crate) fn applies(self, has_evidence: bool) -> bool {
+        COUNTS[self as usize].fetch_add(u64::from(has_evidence), Ordering::Relaxed);
+        has_evidence
+    }
+}
+
+/// Returns each allowance with the number of its uses, one per line.
+pub(crate) fn describe_uses() -> String {
+    ALL.iter().map(|it| format!("{:9} {it:?}\n", COUNTS[*it as usize].load(Ordering::Relaxed))).collect()
+}
