@@ -443,7 +443,7 @@ impl Topics {
         }
         let request = self.recognise_follow_up(request);
         let compaction_deadline = match patience {
-            Patience::None => return Err(self.refuse(request, limit)),
+            Patience::None => return self.refuse_if_still_full(request, limit),
             Patience::Free | Patience::Evict => None,
             Patience::Wait { deadline, .. } => deadline.or_else(|| clock.instant().checked_add(COMPACTION_WAIT)),
         };
@@ -462,7 +462,7 @@ impl Topics {
             (StoreFullPolicy::DropOldest, Patience::Evict | Patience::Wait { .. }) => match self.evict_oldest(goal()) {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => return Err(self.refuse(request, limit).caused_by(error)),
+                Err(error) => return self.refuse_if_still_full(request, limit).map_err(|it| it.caused_by(error)),
             },
             (StoreFullPolicy::Block, Patience::Wait { deadline, is_cancelled }) => {
                 let mut until = clock.instant();
@@ -477,7 +477,7 @@ impl Topics {
             }
             _ => {}
         }
-        Err(self.refuse(request, limit))
+        self.refuse_if_still_full(request, limit)
     }
 
     /// Admits the progress that no worker has admitted, such as commits. The cleaner thread calls it, and so it waits for no compaction.
@@ -541,14 +541,14 @@ impl Topics {
         access(&mut reserves)
     }
 
-    fn refuse(&self, request: SpaceRequest<'_>, limit: u64) -> Refusal<'_> {
+    /// Another thread may have freed space since the last check, and the error must not report a size at which the write fits.
+    fn refuse_if_still_full(&self, request: SpaceRequest<'_>, limit: u64) -> Result<(), Refusal<'_>> {
         let used = self.disk_usage().counted_bytes().saturating_add(request.overhead.bytes());
-        Refusal::new(
-            self,
-            request,
-            may_fit_later(request.bytes, limit),
-            Error::new(ErrorKind::StoreFull { used, limit }),
-        )
+        if used.saturating_add(request.bytes) <= limit {
+            return Ok(());
+        }
+        let error = Error::new(ErrorKind::StoreFull { used, limit });
+        Err(Refusal::new(self, request, may_fit_later(request.bytes, limit), error))
     }
 
     /// Checks the first invariant. Call it when all logs are closed.
