@@ -54,6 +54,8 @@ allowances! {
     LateJobAfterDisturbance,
     /// A job is late, because a conflict over its key or its schedule has deferred it.
     DeferredJob,
+    /// One more job starts than the rate limit allows, for each power cut or restore that may have lost earlier starts.
+    ExtraStartAfterLoss,
     /// A retry is late because a full store has let it share a due time.
     SharedDueTime,
     /// A job is dead with fewer failed runs than attempts, because a crash or a failed write has used some.

@@ -168,6 +168,8 @@ pub(crate) struct Jobs {
     opened: Moment,
     /// The first restart after which new jobs may have got the offsets of lost ones.
     first_loss: Moment,
+    /// The restarts before which writes may have been lost.
+    lossy_restarts: Vec<Moment>,
     /// The latest time that the wall clock had shown at each event that counts in [`Job::crashes`].
     crash_times: Vec<i64>,
     /// The start of the first purge, and the end of the last.
@@ -240,6 +242,7 @@ impl Jobs {
             process_start: Moment::default(),
             opened: Moment::default(),
             first_loss: Moment::NEVER,
+            lossy_restarts: Vec::new(),
             crash_times: Vec::new(),
             purges: None,
             has_disturbed_purge: false,
@@ -539,6 +542,9 @@ impl Jobs {
         }
         if restart.is_restore() || may_lose_jobs || looks_like_loss {
             self.first_loss = self.first_loss.min(restart.at);
+        }
+        if restart.is_restore() || restart.is_power_cut {
+            self.lossy_restarts.push(restart.at);
         }
         self.is_paused.restart(restart);
         self.retry_backoff.restart(restart);

@@ -279,8 +279,12 @@ impl Jobs {
                 plan.rate_burst
                     + (now.time - start.time + slack(start)).div_duration_f64(plan.times.start_interval) as usize
             };
+            let losses = |start: Moment| self.lossy_restarts.iter().filter(|restart| start < **restart).count();
+            let are_within = |extra: &dyn Fn(Moment) -> usize| {
+                starts.iter().rev().zip(2..).all(|(start, count)| count <= allowed(*start) + extra(*start))
+            };
             assert!(
-                starts.iter().rev().zip(2..).all(|(start, count)| count <= allowed(*start)),
+                are_within(&|_| 0) || Allowance::ExtraStartAfterLoss.applies(are_within(&losses)),
                 "job#{number} exceeds the rate limit"
             );
         }
