@@ -1,5 +1,7 @@
 //! Entry points for fuzzing the decoders. Not part of a normal build.
 
+use std::path::Path;
+
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::group::fuzz_offsets_record_round_trip;
 use crate::record::{
@@ -17,6 +19,39 @@ pub fn job_state(bytes: &[u8]) {
     }
     if let Some(id) = crate::jobs::JobId::parse(bytes) {
         assert_eq!(id.to_string().as_bytes(), bytes);
+    }
+}
+
+/// Parses `text` as a log's checkpoint, and as its leader epochs.
+pub fn checkpoint(text: &str) {
+    crate::log::fuzzing::check_checkpoint(text);
+    let _ = crate::log::LeaderEpochs::from_text(text);
+}
+
+/// Parses `bytes` as an offset index, as a time index, and as a producer snapshot.
+pub fn index(bytes: &[u8]) {
+    crate::segment::fuzzing::check_offset_index(bytes);
+    crate::segment::fuzzing::check_time_index(bytes);
+    let _ = crate::log::parse_snapshot(bytes);
+}
+
+/// Parses `bytes` as a file of a journal whose id is 0.
+pub fn journal(bytes: &[u8]) {
+    crate::log::fuzzing::check_journal(bytes);
+}
+
+/// Recovers `bytes` as the only segment of a log in the empty directory `dir`.
+pub fn recover(dir: &Path, bytes: &[u8]) {
+    crate::log::fuzzing::check_recovery(dir, bytes);
+}
+
+/// Gives each batch in `bytes` a correct checksum, for as long as their lengths fit.
+pub fn correct_batch_checksums(mut bytes: &mut [u8]) {
+    while let Some(length) = bytes.get(8..).and_then(|rest| rest.first_chunk()) {
+        let size = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(usize::MAX).saturating_add(12);
+        let Some((batch, rest)) = bytes.split_at_mut_checked(size).filter(|_| HEADER_LEN <= size) else { return };
+        update_crc(batch);
+        bytes = rest;
     }
 }
 

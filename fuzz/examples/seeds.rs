@@ -17,6 +17,7 @@ fn write(corpus: &Path) {
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(format!("seed-{name}")), bytes).unwrap();
     };
+    let save_damage = |kind: u8, name: &str, bytes: &[u8]| save("files", name, &[&[kind], bytes].concat());
     let template_dir = engine();
     let engine = template_dir.files[Path::new("t-0").join(LOG).as_path()].clone();
     let engine_offsets = template_dir.files[Path::new("__consumer_offsets-0").join(LOG).as_path()].clone();
@@ -42,8 +43,9 @@ fn write(corpus: &Path) {
         ("forged-position", &[1, 0, 0, 71, 1]),
         ("forged-sequence", &[1, 0, 0, 15, 64]),
     ] {
-        save("journal", name, bytes);
+        save_damage(3, &format!("journal-{name}"), bytes);
     }
+    save("journal", "engine", &thalweg_fuzz::journal_file());
     for name in
         ["claims/0000000002", "0000000002/manifests/00000000000000000000", "0000000002/increments/00000000000000000001"]
     {
@@ -87,9 +89,9 @@ fn write(corpus: &Path) {
         let moved = String::from_utf8(checkpoint.clone())
             .unwrap()
             .replace("log-start-offset 00000000000000000000", "log-start-offset 00000000000000000031");
-        save("checkpoint", &format!("engine-{how}"), &[&[how][..], &checkpoint].concat());
-        save("checkpoint", &format!("moved-start-{how}"), &[&[how][..], moved.as_bytes()].concat());
-        save("checkpoint", &format!("empty-{how}"), &[how]);
+        save_damage(2, &format!("checkpoint-engine-{how}"), &[&[how][..], &checkpoint].concat());
+        save_damage(2, &format!("checkpoint-moved-start-{how}"), &[&[how][..], moved.as_bytes()].concat());
+        save_damage(2, &format!("checkpoint-empty-{how}"), &[how]);
     }
     for (name, bytes) in [
         ("empty", &[0u8, 0][..]),
@@ -98,8 +100,12 @@ fn write(corpus: &Path) {
         ("over", &[1, 2, 3, 0, 0xff, 0x7f, 1]),
         ("time", &[1, 2, 0, 0, 0, 0, 1, 0x8b, 0xcf, 0xe5, 0x68, 0, 0, 0, 0, 5]),
     ] {
-        save("index", name, bytes);
+        save_damage(1, &format!("index-{name}"), bytes);
     }
+    save("checkpoint", "engine", &checkpoint);
+    save("checkpoint", "leader-epochs", b"0\n2\n0 0\n3 17\n");
+    save("index", "offsets", &hex("00000003 00001000 00000009 00002010 00000020 00003400"));
+    save("index", "times", &hex("0000018bcfe56800 00000003 0000018bcfe56805 00000009"));
     for (name, bytes) in OPS {
         save("ops", name, bytes);
     }
@@ -110,7 +116,7 @@ fn write(corpus: &Path) {
         save("compact", name, bytes);
     }
     for (name, bytes) in FILES {
-        save("files", name, bytes);
+        save_damage(0, name, bytes);
     }
 }
 

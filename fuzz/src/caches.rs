@@ -1,4 +1,4 @@
-//! Fuzz targets for files that are derived from the log: arbitrary bytes in an index or a checkpoint.
+//! Parts of the target `files`: a broker with arbitrary bytes in an index or a checkpoint.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -9,6 +9,7 @@ use thalweg::{
 };
 
 use crate::data_dir::{self, CLEAN_MARK, Log, TemplateDir};
+use crate::parsers::with_correct_text_checksum;
 use crate::runner::input::Input;
 
 const TOPIC: &str = "t";
@@ -17,7 +18,7 @@ const RECORDS: i32 = 60;
 
 /// Checks that every record is found by offset and by timestamp, whatever an index file contains. The first byte
 /// selects the file, and the second whether it is replaced, truncated or patched with the rest.
-pub fn index(bytes: &[u8]) {
+pub(crate) fn index(bytes: &[u8]) {
     let store = &*INDEXED_LOG;
     let mut input = Input::new(bytes);
     let path = &store.indexes[input.below(store.indexes.len())];
@@ -44,11 +45,9 @@ pub fn index(bytes: &[u8]) {
 /// Checks that no checkpoint content makes the engine return a record that was not sent, or truncate an intact one. The
 /// first byte selects a clean or unclean shutdown. The rest is the file's content, tried both as is and with a
 /// corrected checksum.
-pub fn checkpoint(bytes: &[u8]) {
+pub(crate) fn checkpoint(bytes: &[u8]) {
     let Some((how, content)) = bytes.split_first() else { return };
-    let text = String::from_utf8_lossy(content);
-    let body = text.rsplit_once("crc32 ").map_or(&*text, |(body, _)| body);
-    let corrected = format!("{body}crc32 {:08x}\n", crc32(body.as_bytes()));
+    let corrected = with_correct_text_checksum(&String::from_utf8_lossy(content));
     for content in [content, corrected.as_bytes()] {
         open_with_checkpoint(content, how % 2 == 0);
     }
@@ -127,10 +126,3 @@ static INDEXED_LOG: LazyLock<IndexedLog> = LazyLock::new(|| {
     assert!(indexes.len() >= 6 && log.len() == RECORDS as usize);
     IndexedLog { template_dir, indexes, log }
 });
-
-/// Computes CRC-32 as in zlib.
-fn crc32(bytes: &[u8]) -> u32 {
-    !bytes
-        .iter()
-        .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xedb8_8320 * (crc & 1))))
-}

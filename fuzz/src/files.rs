@@ -12,6 +12,7 @@ use thalweg::{
 
 use crate::data_dir::{self, Files, Log, TemplateDir};
 use crate::runner::input::Input;
+use crate::{caches, journal};
 
 const TOPICS: [(&str, i32); 2] = [("left", 2), ("right", 1)];
 const GROUP: &str = "readers";
@@ -31,9 +32,15 @@ const EXTRA_PATHS: [&str; 10] = [
     "thalweg.tmp",
 ];
 
+/// Opens a broker on a damaged directory. The first byte selects the kind of damage, and the rest describes it.
+pub fn files(bytes: &[u8]) {
+    let Some((kind, rest)) = bytes.split_first() else { return };
+    [edit_any_files, caches::index, caches::checkpoint, journal::journal][usize::from(kind % 4)](rest);
+}
+
 /// Applies the file edits that `bytes` select, and opens the directory twice. Opening must not panic, and may fail only
 /// if a file outside all topics was edited. Topics whose files are untouched must be fully readable both times.
-pub fn files(bytes: &[u8]) {
+fn edit_any_files(bytes: &[u8]) {
     let template = &*TEMPLATE;
     let (files, touched) = template.damage(&mut Input::new(bytes));
     template.template_dir.write(&files);

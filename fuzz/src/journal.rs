@@ -1,4 +1,4 @@
-//! The target `journal`: the replay of a damaged journal into damaged segments.
+//! A part of the target `files`: the replay of a damaged journal into damaged segments.
 //!
 //! The first byte of the input selects whether the journal's checksums are made valid again. Each following four bytes
 //! are one change: a file, a position in it, and a value to XOR, where 0 truncates the file.
@@ -9,10 +9,10 @@ use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::data_dir::{Files, Log, read_partition};
+use crate::parsers::correct_frame_checksums;
 use crate::runner::directory::{self, Directory};
 
 const RECORDS_PER_PARTITION: usize = 4;
-const FRAME_HEADER_LEN: usize = 32;
 
 thread_local! {
     static TEMPLATE: (Directory, Files) = crashed_directory();
@@ -43,18 +43,12 @@ fn crashed_directory() -> (Directory, Files) {
     (after, files)
 }
 
-/// Recomputes the checksums of the frames in `file`, so that changes reach the code behind them.
-fn fix_checksums(file: &mut [u8], journal_id: u64) {
-    let mut position = 0;
-    while let Some((header, rest)) =
-        file.get_mut(position..).and_then(|rest| rest.split_at_mut_checked(FRAME_HEADER_LEN))
-    {
-        let len = u32::from_be_bytes(header[4..8].try_into().unwrap()) as usize;
-        header[24..28].copy_from_slice(&crc32fast::hash(&rest[..len.min(rest.len())]).to_be_bytes());
-        let header_crc = crc32fast::hash(&[&journal_id.to_be_bytes()[..], &header[..28]].concat());
-        header[28..].copy_from_slice(&header_crc.to_be_bytes());
-        position = (position + FRAME_HEADER_LEN + len).next_multiple_of(8);
-    }
+/// Returns a file of a journal, without the zeros after its frames.
+pub fn journal_file() -> Vec<u8> {
+    TEMPLATE.with(|(_, files)| {
+        let file = &files[Path::new("thalweg.journal/0")];
+        file[..file.iter().rposition(|byte| *byte != 0).unwrap() + 8].to_vec()
+    })
 }
 
 fn read(broker: &Broker) -> [Log; 2] {
@@ -62,7 +56,7 @@ fn read(broker: &Broker) -> [Log; 2] {
 }
 
 /// Opens a crashed directory whose journal and segments were changed as `bytes` describe.
-pub fn journal(bytes: &[u8]) {
+pub(crate) fn journal(bytes: &[u8]) {
     let Some((mode, changes)) = bytes.split_first() else { return };
     TEMPLATE.with(|(directory, template)| {
         let journal = Path::new("thalweg.journal/0");
@@ -84,7 +78,7 @@ pub fn journal(bytes: &[u8]) {
         if is_forged {
             let marker = files.keys().find_map(|path| path.to_str()?.split_once("version-2."));
             let id = u64::from_str_radix(marker.unwrap().1, 16).unwrap();
-            fix_checksums(files.get_mut(journal).unwrap(), id);
+            correct_frame_checksums(files.get_mut(journal).unwrap(), id, |_| ());
         }
         directory.write(&files);
         let _ = thalweg::verify(directory.dir());

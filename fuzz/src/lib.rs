@@ -1,6 +1,7 @@
 //! The fuzz targets as plain functions, called by the fuzzer and by the test that replays the corpus.
 //!
 //! ```text
+//! .ci/search 60 fuzz
 //! cargo fuzz run recover
 //! cargo test -p thalweg-fuzz --no-default-features
 //! ```
@@ -15,16 +16,16 @@ mod fetch;
 mod files;
 mod journal;
 mod ops;
-mod recover;
+mod parsers;
 // Shared with the model tests in `tests/long/model`.
 #[path = "../../tests/long/model/runner/mod.rs"]
 pub mod runner;
 
-pub use {
-    caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, journal::journal, ops::ops,
-    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::job_state, thalweg::fuzzing::local_socket,
-    thalweg::fuzzing::offsets, thalweg::fuzzing::replica, thalweg::fuzzing::request,
-};
+pub use thalweg::fuzzing::{batch, index, job_state, local_socket, offsets, replica, request};
+
+pub use self::journal::journal_file;
+pub use self::parsers::{checkpoint, journal, recover};
+pub use self::{compact::compact, fetch::fetch, files::files, ops::ops};
 
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);

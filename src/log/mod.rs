@@ -48,6 +48,8 @@ mod entry_points;
 mod fetch;
 mod flush;
 mod follow;
+#[cfg(feature = "_fuzzing")]
+pub(crate) mod fuzzing;
 mod image;
 mod journal;
 mod leader_epochs;

@@ -34,6 +34,8 @@
 mod end;
 mod entry_list;
 mod follower;
+#[cfg(feature = "_fuzzing")]
+pub(crate) mod fuzzing;
 mod headers;
 mod index_files;
 mod indexes;

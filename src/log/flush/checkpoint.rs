@@ -524,6 +524,21 @@ impl StoredCheckpoint {
     }
 }
 
+/// Checks that a checkpoint which parses is written as it was read, in one of the two formats.
+#[cfg(feature = "_fuzzing")]
+pub(crate) fn check_round_trip(text: &str) {
+    let Some(stored) = StoredCheckpoint::from_text(text) else { return };
+    assert!(
+        [CheckpointFormat::Current, CheckpointFormat::BeforeCompaction]
+            .map(|it| stored.to_text(it))
+            .iter()
+            .any(|it| it == text)
+    );
+    let again = StoredCheckpoint::from_text(&stored.to_text(CheckpointFormat::Current));
+    assert_eq!(again.map(|it| it.checkpoint), Some(stored.checkpoint));
+    assert!(stored.checkpoint.recovery_point_position().is_none_or(|end| 0 <= end.offset));
+}
+
 fn path(dir: &Path) -> PathBuf {
     dir.join(CHECKPOINT_FILE)
 }

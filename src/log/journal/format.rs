@@ -297,6 +297,23 @@ pub(super) fn end_of_valid_batches(mut bytes: &[u8], start: SegmentEnd) -> Optio
     (file_pos <= i32::MAX as FilePos).then_some(SegmentEnd { offset, file_pos })
 }
 
+/// Parses `file` as a file of the journal 0. Checks that its frames and entries lie within it, in order.
+#[cfg(feature = "_fuzzing")]
+pub(crate) fn check_frames(file: &[u8]) {
+    let mut next_position = 0;
+    for frame in find_frames(file, 0) {
+        assert!(next_position <= frame.extent.start && frame.extent.start + FRAME_HEADER_LEN <= file.len());
+        next_position = frame.next_position();
+        frame.may_be_torn(file);
+        has_corrupt_header(file, next_position, 0, frame.sequence.wrapping_add(1));
+        let Some(bytes) = frame.entries.and_then(|range| file.get(range)) else { continue };
+        for Entry { location, end, batches } in parse_entries(bytes).unwrap_or_default() {
+            assert!(location.segment_base <= location.start.offset && location.start.offset < end.offset);
+            assert_eq!((end.file_pos - location.start.file_pos) as usize, batches.len());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,6 +43,8 @@ mod writer;
 
 pub(crate) use content::{JournalContent, JournaledLog};
 pub(crate) use directory::{JournalDirectory, LogId};
+#[cfg(feature = "_fuzzing")]
+pub(crate) use format::check_frames;
 pub(crate) use inventory::JournalScope;
 pub(crate) use replay::{OnMissingFiles, replay_together};
 pub(crate) use shared::{JournalContext, SharedJournal};
