@@ -2,7 +2,7 @@
 
 use crate::collections::SharedSort;
 use crate::entries::{EntryKind, PARTITION, Use};
-use crate::log::take_empty_segments;
+use crate::log::{Checkpoint, take_empty_segments};
 use crate::segment::SegmentFile;
 use crate::sys::DiskEntry;
 use crate::types::Offset;
@@ -14,14 +14,17 @@ pub(in crate::check) fn is_segment_swap_or_delete_file(name: &str) -> bool {
 
 /// Returns the base offset and file length of each segment, sorted by base offset. Also returns the base offsets of
 /// empty `.log` files between other segments, which are left by failed rolls and are not part of the log.
-pub(in crate::check) fn segments_and_empty_log_files(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, Vec<Offset>) {
+pub(in crate::check) fn segments_and_empty_log_files(
+    entries: &[DiskEntry],
+    checkpoint: Option<Checkpoint>,
+) -> (Vec<(Offset, u64)>, Vec<Offset>) {
     let mut all: Vec<_> = entries
         .iter()
         .filter(|entry| !entry.is_dir)
         .filter_map(|entry| Some((SegmentFile::Log.parse_base_offset(&entry.name)?, entry.len)))
         .collect();
     all.shared_sort();
-    let strays = take_empty_segments(&mut all);
+    let strays = take_empty_segments(&mut all, checkpoint);
     (all, strays)
 }
 

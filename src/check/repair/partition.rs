@@ -77,9 +77,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if self.defers_to_segment_swap(&entries) {
             return Ok(());
         }
-        self.segments = segments_and_empty_log_files(&entries).0;
         (self.checkpoint, self.checkpoint_corruption_reason) =
             Checkpoint::load(disk, self.dir).map_err(|error| self.io_error("read the checkpoint", self.dir, error))?;
+        self.segments = segments_and_empty_log_files(&entries, self.checkpoint).0;
         let below =
             self.damage_classifier().count_segments_below_log_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them

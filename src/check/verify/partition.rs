@@ -143,12 +143,12 @@ impl PartitionCheck<'_> {
         self.check_checkpoint(loaded, has(CHECKPOINT_FILE));
         self.check_leader_epoch_file(has(LEADER_EPOCH_FILE));
         self.check_partition_metadata_file(has(PARTITION_METADATA_FILE));
-        let segments = segments_and_empty_log_files(&entries).0;
+        let segments = segments_and_empty_log_files(&entries, self.checkpoint).0;
         for entry in &entries {
             self.check_auxiliary_file(entry, &segments);
         }
         let entries = self.complete_segment_swaps(entries)?;
-        let (mut segments, strays) = segments_and_empty_log_files(&entries);
+        let (mut segments, strays) = segments_and_empty_log_files(&entries, self.checkpoint);
         for base in strays {
             self.note_ignored_segment(base, "this segment is empty and lies between other segments, so it is ignored");
         }

@@ -156,6 +156,23 @@ fn log_whose_first_segment_lost_its_content_recovers_empty() {
     }
 }
 
+#[test]
+fn deleted_segment_that_returns_is_ignored_although_its_successor_has_lost_its_content() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, _) = open(dir.path(), fsync().durability(Durability::Os).internal_segment_bytes(300));
+    append(&log, &[&[7; 50]]).unwrap();
+    log.delete_records(1, 0).unwrap();
+    while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
+    let crash = after_power_cut(dir.path(), |dir| {
+        std::fs::write(dir.join("00000000000000000000.log"), [0; 200]).unwrap(); // it was never synced
+        truncate_file(&dir.join("00000000000000000001.log"), 0);
+    });
+    for _ in 0..2 {
+        let (log, _) = open(crash.path(), fsync());
+        assert_eq!((log.log_start(), log.log_end(), log.view.damaged_ranges().len()), (1, 1, 0));
+    }
+}
+
 /// Offset gaps are allowed only in the imported part of a log, and not in records that were appended later.
 #[test]
 fn recovery_truncates_imported_log_at_new_offset_gap() {
