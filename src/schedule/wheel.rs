@@ -18,7 +18,7 @@ use super::progress::WheelProgress;
 use super::reading::read_record;
 use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction, SendContext};
-use super::slot::{Hour, hour_of, next_hour_towards, wheel_slot_of_hour};
+use super::slot::{Hour, end_of_hour, hour_of, next_hour_towards, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::cap::Cap;
 use crate::collections::SharedSort;
@@ -570,7 +570,8 @@ impl TimingWheel {
     /// Returns the delay until the wheel must run again.
     fn delay_until_next_wakeup(&self, schedule: &Schedule) -> Duration {
         let of_visits = self.visits.iter().flatten().filter_map(|visit| visit.idle_until);
-        let Some(next) = of_visits.chain(self.unsent.next_due_time()).min() else { return CLOCK_CHECK_INTERVAL };
+        let next_hour_start = end_of_hour(self.progress.hour).saturating_add(1); // its entries have not been read yet
+        let next = of_visits.chain(self.unsent.next_due_time()).fold(next_hour_start, Timestamp::min);
         let millis = next.saturating_sub(schedule.clock.now()).max(1).unsigned_abs();
         Duration::from_millis(millis).min(CLOCK_CHECK_INTERVAL)
     }

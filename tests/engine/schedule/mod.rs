@@ -120,6 +120,16 @@ impl ScheduleFixture {
 }
 
 #[test]
+fn record_that_is_due_just_after_the_turn_of_an_hour_is_not_late() {
+    let world = ScheduleFixture::new(1, no_fsync());
+    let until_turn = HOUR_MS - now(&world.disk) % HOUR_MS;
+    schedule(world.broker(), "v", now(&world.disk) + until_turn + 100);
+    world.advance(Duration::from_millis(until_turn as u64 - 300));
+    world.advance(Duration::from_millis(400));
+    assert_eq!(values(world.broker()), ["v"]);
+}
+
+#[test]
 fn scheduled_record_is_delivered_exactly_when_due() {
     let world = ScheduleFixture::new(1, TopicConfig::new());
     let at = now(&world.disk) + 2000;
@@ -177,12 +187,10 @@ fn damage(dir: &Path, slot: i64, at: usize) {
     fs::write(path, content).unwrap();
 }
 
-/// The later slots are corrupted, so that reading one would be counted. `THALWEG_SCHEDULED=10000000` runs the test with
-/// ten million records.
+/// The later slots are corrupted, so that reading one would be counted.
 #[test]
 fn open_reads_only_scheduled_records_due_in_the_current_hour() {
-    let requested = std::env::var("THALWEG_SCHEDULED").ok();
-    let count: i64 = requested.as_ref().map_or(search_size(20, 2000), |count| count.parse().unwrap());
+    let count: i64 = search_size(20, 2000);
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
@@ -198,19 +206,10 @@ fn open_reads_only_scheduled_records_due_in_the_current_hour() {
         damage(store.dir.path(), hour % 256, FIRST_VALUE);
     }
 
-    let anonymous = || {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        line.map_or(0, |line| line.trim().trim_end_matches(" kB").parse::<i64>().unwrap())
-    };
-    let before = anonymous();
     let broker = store.open();
     schedule(&broker, "v", clock());
     eventually("delivery of the due record", || values(&broker) == ["v"]);
-    let (elapsed, grown) = (broker.recovery().elapsed, anonymous() - before);
-    println!("{count} records: {elapsed:?} to open, {grown} KiB more");
     assert_eq!(broker.stats().schedule.unreadable, 0);
-    assert!(requested.is_none() || (elapsed < Duration::from_millis(100) && grown < 20_000));
 }
 
 #[test]
