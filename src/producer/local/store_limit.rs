@@ -35,10 +35,9 @@ impl ProducerCore {
     pub(in crate::producer) fn admit_until(&self, deadline: Option<Instant>, request: SpaceRequest<'_>) -> Result<()> {
         self.write_batches_that_count_toward_store_limit();
         let patience = Patience::Wait { deadline, is_cancelled: &|| self.check_open().is_err() };
-        self.engine
-            .topics
-            .admit(request, patience)
-            .or_else(|refusal| self.check_open().and_then(|()| Err(refusal.report())))
+        let admitted = self.engine.topics.admit(request, patience);
+        self.check_open()?;
+        admitted.map_err(Refusal::report)
     }
 
     /// Writes the deferred batches that take space in a full store, because only records in a log can be evicted or compacted.

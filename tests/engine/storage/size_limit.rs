@@ -186,6 +186,25 @@ fn blocked_sender_fails_when_its_producer_closes() {
     });
 }
 
+#[test]
+fn blocked_call_of_a_closed_producer_fails_although_room_appears() {
+    in_virtual_time(|| {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let broker = disk.open_broker_with_threads(store.dir.path(), limited(StoreFullPolicy::Block)).unwrap();
+        broker.create_topic("t", 1, small()).unwrap();
+        broker.create_topic("u", 1, small()).unwrap();
+        assert_full(&fill(&unbatched_producer(&broker, Duration::ZERO), "t"), &broker);
+        let producer = unbatched_producer(&broker, Duration::from_secs(10));
+        thread::scope(|scope| {
+            let scheduled = scope.spawn(|| producer.schedule(ProducerRecord::new("u", &[7; 500]), 1 << 41).map(drop));
+            thread::sleep(Duration::from_millis(1005));
+            producer.close().unwrap();
+            broker.delete_topic("t").unwrap();
+            assert_eq!(scheduled.join().unwrap().unwrap_err().kind(), &ErrorKind::Closed);
+        });
+    });
+}
+
 fn log_start(broker: &Broker, topic: &str) -> i64 {
     broker.partition(&TopicPartition::new(topic, 0)).unwrap().log_start().unwrap()
 }
