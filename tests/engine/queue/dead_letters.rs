@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use thalweg::queue::{Queue, QueueConfig};
 use thalweg::scheduler::thread;
-use thalweg::simulation::{Background, Cut, Survival};
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{
-    Broker, Compression, ConsumedRecord, Durability, ErrorKind, ProducerConfig, ProducerRecord, ReadOnlyBroker,
-    TopicConfig, TopicPartition,
+    Broker, BrokerConfig, Compression, ConsumedRecord, Durability, ErrorKind, ProducerConfig, ProducerRecord,
+    ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
 use crate::share::delivery::SimulatedDir;
-use crate::support::in_virtual_time;
+use crate::support::{TestDir, in_virtual_time};
 
 /// Rejects every available job, and writes the dead letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
@@ -203,7 +203,7 @@ fn corrupt_redrive_state_is_reported_by_every_call() {
 #[test]
 fn discard_finds_matching_dead_letters_after_skipping_100_000_others() {
     if !crate::search_size::is_long_search() {
-        return;
+        return crate::search_size::skip("set THALWEG_LONG to skip 100,000 dead letters");
     }
     let world = SimulatedDir::new();
     let broker = world.open();
@@ -272,4 +272,23 @@ fn close_writes_the_letters_of_jobs_that_were_just_rejected() {
     drop(queue);
     broker.close().unwrap();
     assert_eq!(offsets(&world.open()), [0, 1]);
+}
+
+#[test]
+fn close_writes_the_letters_that_wait_behind_a_running_write() {
+    in_virtual_time(|| {
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        let open = || disk.open_broker_with_threads(store.dir.path(), BrokerConfig::new()).unwrap();
+        let broker = open();
+        let queue = broker.queue("q").unwrap();
+        queue.push_all(["a", "b"]).unwrap().wait().unwrap();
+        let jobs = [(); 2].map(|()| queue.take(Duration::from_secs(1)).unwrap().unwrap());
+        disk.set_sync_time(Duration::from_millis(100));
+        for job in jobs {
+            job.reject("no").detach();
+            thread::sleep(Duration::from_millis(150));
+        }
+        broker.close().unwrap();
+        assert_eq!(offsets(&open()), [0, 1]);
+    });
 }
