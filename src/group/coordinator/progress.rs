@@ -4,6 +4,8 @@ use super::GroupCoordinator;
 use crate::error::Result;
 use crate::group::group::offset_record;
 use crate::group::record::CommittedOffset;
+#[cfg(feature = "kafka")]
+use crate::topic::GroupProgress;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 impl GroupCoordinator {
@@ -47,6 +49,7 @@ impl GroupCoordinator {
             });
             Ok(records.collect())
         })?;
-        pending_write.wait()
+        pending_write.wait()?;
+        self.sync_commits(group) // whatever `offsets.topic.durability` is
     }
 }

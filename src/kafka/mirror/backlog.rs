@@ -139,12 +139,17 @@ impl ReplicationBacklog {
         }
     }
 
+    fn position_in(&self, partition: &Arc<Partition>) -> Option<&MirrorPosition> {
+        self.positions.get(partition.name()).filter(|position| Arc::ptr_eq(&position.partition, partition))
+    }
+
     pub(super) fn withheld_records_of(&self, partition: &Arc<Partition>) -> Option<WithheldRecords> {
-        self.positions
-            .get(partition.name())
-            .filter(|position| Arc::ptr_eq(&position.partition, partition))?
-            .withheld
-            .clone()
+        self.position_in(partition)?.withheld.clone()
+    }
+
+    /// Returns the offset up to which the group knows which records are withheld.
+    pub(super) fn offset_in(&self, partition: &Arc<Partition>) -> Offset {
+        self.position_in(partition).map_or(0, |position| position.offset)
     }
 
     /// Returns the offset below which every record has been replicated, has been counted as lost, or predates the
@@ -154,7 +159,7 @@ impl ReplicationBacklog {
         partition: &Arc<Partition>,
         checkpoint: Option<Offset>,
     ) -> Offset {
-        match self.positions.get(partition.name()).filter(|position| Arc::ptr_eq(&position.partition, partition)) {
+        match self.position_in(partition) {
             Some(position) if position.is_offset_guessed => checkpoint.unwrap_or(position.offset),
             Some(position) => position.offset.max(checkpoint.unwrap_or(0)),
             None => checkpoint.unwrap_or(0), // created since the last topic scan

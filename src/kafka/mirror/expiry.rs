@@ -3,7 +3,7 @@
 //! Records keep their timestamps, so the target can delete such a record as soon as it arrives. The mirror still replicates it. If
 //! the mirror is going to delete the original, it first copies that to its dead-letter topic.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,9 @@ pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// The expiring records that a run of a mirror has found.
 #[derive(Debug, Default)]
 pub(super) struct ExpiringRecords {
-    /// The offsets that have been handled and not committed, by topic id and partition. A repeated transaction does not copy them again.
-    handled: HashMap<(Uuid, i32), BTreeSet<Offset>>,
+    /// The offsets that have been handled and not committed, by topic id and partition, and whether each was copied. A repeated
+    /// transaction does not copy them again.
+    handled: HashMap<(Uuid, i32), BTreeMap<Offset, bool>>,
     /// The last copy, until it is known to be durable.
     unsynced: Option<PendingWrite>,
     uncounted: u64,
@@ -46,8 +47,8 @@ fn key_of(partition: &Partition) -> (Uuid, i32) {
 
 fn advise_on_space(error: Error) -> Error {
     error.caused_by_boxed(
-        "the mirror has no room in dlq.mirror for the copy of a record that is too old for its target; raise the target's \
-         retention.ms, or redrive or discard the dead letters of `mirror`"
+        "the mirror has no room in dlq.mirror for the copy of a record that is too old for its target; redrive or discard \
+         the dead letters of `mirror`, and raise the target's retention.ms"
             .into(),
     )
 }
@@ -67,7 +68,7 @@ impl ExpiringRecords {
         must_copy: bool,
     ) -> Result<()> {
         let offset = record.offset();
-        if self.contains(partition, offset) {
+        if self.was_copied(partition, offset).is_some_and(|was_copied| was_copied || !must_copy) {
             return Ok(());
         }
         if must_copy {
@@ -77,7 +78,7 @@ impl ExpiringRecords {
             self.unsynced =
                 Some(appended.map_err(|error| if error.is_lack_of_space() { advise_on_space(error) } else { error })?);
         }
-        self.handled.entry(key_of(partition)).or_default().insert(offset);
+        self.handled.entry(key_of(partition)).or_default().insert(offset, must_copy);
         self.uncounted += 1;
         let first = UnreportedRecords { offsets: offset..=offset, count: 0, retention, are_copied: must_copy };
         let records = self.unreported.entry(partition.name().clone()).or_insert(first);
@@ -86,9 +87,9 @@ impl ExpiringRecords {
         Ok(())
     }
 
-    /// Returns whether an uncommitted record was [added](Self::add).
-    fn contains(&self, partition: &Partition, offset: Offset) -> bool {
-        self.handled.get(&key_of(partition)).is_some_and(|offsets| offsets.contains(&offset))
+    /// Returns whether an uncommitted record was copied, or `None` if it was not [added](Self::add).
+    fn was_copied(&self, partition: &Partition, offset: Offset) -> Option<bool> {
+        self.handled.get(&key_of(partition))?.get(&offset).copied()
     }
 
     /// Makes the copies durable. Call it before their originals count as replicated. After an error, they are copied again.

@@ -145,6 +145,8 @@ pub(super) struct MirrorSource {
     pub(super) limits_requested_at: Option<Instant>,
     /// The error of the last attempt to copy withheld records.
     pub(super) copy_error: Option<Error>,
+    /// The error of the last attempt to read the settings of the targets.
+    pub(super) limits_error: Option<Error>,
 }
 
 impl MirrorSource {
@@ -161,6 +163,7 @@ impl MirrorSource {
             max_batch_bytes: DEFAULT_BATCH_BYTES,
             limits_requested_at: None,
             copy_error: None,
+            limits_error: None,
         }
     }
 
@@ -279,11 +282,17 @@ impl MirrorSource {
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
         // The later ones are assessed when they are sent.
-        let withheld = backlog.withheld_records_of(partition).and_then(|mut withheld| {
+        let mut withheld = backlog.withheld_records_of(partition).and_then(|mut withheld| {
             partition.report_evicted(withheld.offsets.clone());
             withheld.offsets = withheld.offsets.start.max(start)..withheld.offsets.end.min(checkpoint);
             (!withheld.offsets.is_empty()).then_some(withheld)
         });
+        // The group may be new, or have lost commits. It then cannot tell whether an earlier run has copied what it had to.
+        let unaccounted = backlog.offset_in(partition).max(start)..checkpoint;
+        if !unaccounted.is_empty() {
+            WithheldRecords::add(&mut withheld, unaccounted.start, None);
+            WithheldRecords::add(&mut withheld, unaccounted.end - 1, None);
+        }
         let source = SourcePartition {
             partition: Arc::clone(partition),
             target: TopicPartition::new(target, partition.name().partition()),

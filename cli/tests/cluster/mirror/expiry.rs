@@ -149,6 +149,16 @@ fn record_that_a_migration_has_sent_is_copied_before_a_later_run_deletes_it() {
     assert_eq!((setup.local_start(), setup.copied_offsets()), (4, vec![1, 2]));
 }
 
+#[test]
+fn record_is_copied_although_the_group_of_the_run_that_sent_it_is_gone() {
+    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
+    setup.mirror(&["--keep", "--id", "m"]);
+    let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
+    setup.change_directory(|broker| broker.delete_group(&group).unwrap());
+    assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 1 to 2", "dlq.mirror"]);
+    assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
+}
+
 /// Fails each write to the log of the groups' offsets.
 struct FailingOffsets(SimulatedDisk);
 
@@ -347,6 +357,7 @@ fn running_mirror_follows_the_settings_of_its_targets() {
         });
         commit(&all, 4);
         eventually(|| start_of("healthy") == 4 && start_of("t") == 4);
+        eventually(|| mirror.stats().failure.is_some_and(|it| it.to_string().contains("retention of topic deleted")));
     });
     ended.unwrap();
     assert_eq!(all.map(start_of), [4, 0, 4]);

@@ -219,7 +219,7 @@ fn assert_fails_with(mirror: &Mirror, reason: &str) {
 
 fn record_is_kept_until_its_dead_letter_is_written(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
-    let broker = broker_with(&dir, "tiny", 1, 1);
+    let broker = broker_with(&dir, "tiny", 1, jiff::Timestamp::now().as_millisecond());
     kafka.create("tiny", 1, &[("max.message.bytes", "2000")]);
     broker.create_topic("dlq.mirror", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
     let mirror = broker.mirror(fail_fast_config(kafka)).unwrap();

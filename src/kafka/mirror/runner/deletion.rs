@@ -43,10 +43,19 @@ impl Mirror {
     }
 
     pub(super) fn refresh_target_limits(&self, session: &OutboundSession, source: &mut MirrorSource) {
-        if let Err(error) = source.refresh_target_limits(session.cluster()) {
-            self.warn_of_unassessed_records(&error);
+        source.limits_error = source.refresh_target_limits(session.cluster()).err();
+        if let Some(error) = &source.limits_error {
+            self.warn_of_unassessed_records(error);
         }
         source.limits_requested_at = Some(self.now());
+    }
+
+    /// Returns why the settings of a target are unknown, if that keeps replicated records from being deleted.
+    pub(super) fn limits_error(&self, source: &MirrorSource) -> Option<Error> {
+        let waits = |part: &SourcePartition| {
+            !part.are_limits_current && self.deletes_records_of(part) && part.has_replicated_records()
+        };
+        source.limits_error.clone().filter(|_| source.partitions.values().any(waits))
     }
 
     fn warn_of_targets_that_keep_less(&self, source: &MirrorSource) {

@@ -132,7 +132,8 @@ impl Mirror {
 
     pub(super) fn update_stats_from_source(&self, source: &mut MirrorSource) {
         let topics: HashSet<_> = source.partitions.keys().map(|name| name.topic()).collect();
-        let (topics, failure) = (topics.len() as u64, self.blocking_error(source));
+        let (topics, failure) =
+            (topics.len() as u64, self.blocking_error(source).or_else(|| self.limits_error(source)));
         let lost = std::mem::take(&mut source.offsets_deleted_before_replication);
         let expiring = self.expiring.lock().take_count();
         self.expiring.lock().warn_if_due(self.now());
