@@ -136,7 +136,7 @@ impl Queue {
     /// # Errors
     ///
     /// The errors of [`status`](Queue::status). After a disk error the job may or may not be cancelled, and you can repeat
-    /// the call.
+    /// the call. A job that succeeds during such a call can later be reported as cancelled.
     pub fn cancel(&self, id: impl Into<JobId>) -> Result<JobStatus> {
         self.call("cancellation", CancelJob { queue: self.shared_name(), id: id.into() })
     }

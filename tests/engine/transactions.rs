@@ -626,3 +626,18 @@ fn open_sets_aside_transaction_state_written_by_kafka() {
     }
     assert_eq!(committed(&store.open(), 0), ["v", "v"]);
 }
+
+#[test]
+fn timeout_counts_from_the_first_partition_of_a_transaction() {
+    let world = SimulatedBroker::with_topic(3, no_fsync());
+    let config = ProducerConfig::new().transactional_id("t").transaction_timeout(Duration::from_secs(10));
+    let producer = world.broker.producer(config).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    for partition in 0..3 {
+        producer.send(ProducerRecord::new("t", "value").partition(partition)).unwrap().wait().unwrap();
+        world.advance(Duration::from_secs(4));
+    }
+    let error = producer.commit_transaction().unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::TransactionAbortable { .. }), "{error}");
+}

@@ -21,6 +21,7 @@ mod restore;
 mod revival;
 mod slow_disk;
 mod status;
+mod sync_order;
 mod threads;
 mod typed;
 mod unavailable;

@@ -22,3 +22,4 @@ mod retention;
 mod short_lives;
 mod size_limit;
 mod space;
+mod timing_of_maintenance;

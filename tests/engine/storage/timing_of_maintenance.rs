@@ -1,0 +1,75 @@
+//! Checkpoints, retention and changes of settings that fall between two steps of other work.
+
+use std::time::Duration;
+
+use thalweg::scheduler::thread;
+use thalweg::simulation::Background;
+use thalweg::{BrokerConfig, Durability, ErrorKind, ProducerRecord, TopicConfig};
+
+use crate::support::{
+    SimulatedBroker, TestDir, all_values, in_virtual_time, no_fsync, producer, send_each, tp, with_schedules,
+};
+
+/// The checkpoint covers the unsynced record, so the journal's entry begins below the recovery point and ends above it.
+#[test]
+fn journal_entry_that_spans_the_recovery_point_is_replayed() {
+    let world = SimulatedBroker::with_topic(1, no_fsync());
+    let send_durably = |value| {
+        let record = ProducerRecord::new("t", value).durability(Durability::Fsync);
+        producer(&world.broker).send(record).unwrap().wait().unwrap();
+    };
+    send_each(&world.broker, vec![vec![1; 900_000]; 5]); // enough to be worth a checkpoint
+    send_durably("first");
+    send_each(&world.broker, ["second"]);
+    Background::of(&world.broker).tick();
+    Background::of(&world.broker).start_journal();
+    send_durably("third");
+    assert_eq!(all_values(&world.after_power_cut().broker)[5..], [&b"first"[..], b"second", b"third"]);
+}
+
+#[test]
+fn retention_of_a_whole_log_keeps_the_records_that_arrive_meanwhile() {
+    with_schedules(100, || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().segment_age(Duration::from_secs(100 * 365 * 86_400)));
+        let sender = producer(&broker);
+        let send = |record| sender.send(record).unwrap().wait().unwrap();
+        send(ProducerRecord::new("t", "old").timestamp(1000));
+        thread::scope(|scope| {
+            scope.spawn(|| (0..10).for_each(|_| _ = send(ProducerRecord::new("t", "new"))));
+            broker.enforce_retention().unwrap();
+        });
+        assert!(all_values(&broker).ends_with(&vec![b"new".to_vec(); 10]));
+    });
+}
+
+#[test]
+fn shorter_flush_interval_replaces_a_sync_that_is_already_scheduled() {
+    in_virtual_time(|| {
+        let config = |interval| TopicConfig::new().durability(Durability::Interval).flush_interval(interval);
+        let (store, short) = (TestDir::new(), Duration::from_millis(100));
+        let broker = store.open_with_topic(1, config(Duration::from_secs(3600)));
+        let durable_end = || Background::of(&broker).durable_end_offset(&broker.partition(&tp(0)).unwrap());
+        send_each(&broker, ["first"]);
+        broker.alter_topic("t", config(short)).unwrap();
+        thread::sleep(2 * short);
+        assert_eq!(durable_end(), 1);
+        send_each(&broker, ["second"]);
+        thread::sleep(2 * short);
+        assert_eq!(durable_end(), 2);
+    });
+}
+
+/// No time passes, so only the deletion tells the second send to search for space again.
+#[test]
+fn deletion_makes_room_although_a_search_for_space_has_just_failed() {
+    let store = TestDir::new();
+    send_each(&store.open_with_topic(1, no_fsync()), vec![vec![1; 20_000]; 40]);
+    let config = BrokerConfig::new().store_max_bytes(Some(400_000));
+    let broker = thalweg::simulation::SimulatedDisk::new().open_broker(store.dir.path(), config).unwrap();
+    let sender = producer(&broker);
+    let send = || sender.send(ProducerRecord::new("t", "value"))?.wait();
+    assert!(matches!(send().unwrap_err().kind(), ErrorKind::StoreFull { .. }));
+    broker.partition(&tp(0)).unwrap().delete_records(38).unwrap();
+    assert_eq!(send().unwrap().offset, 40);
+}
