@@ -5,7 +5,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
-mod failing_disk;
 mod group_storm;
 mod missing_files;
 mod model;

@@ -10,8 +10,7 @@ use thalweg::simulation::SyncPoint;
 const MANUAL: &str = include_str!("../../src/manual/promises.md");
 
 /// Tests in these folders cover so many promises that they need no `Defends` comment.
-const EXEMPT_FOLDERS: &[&str] =
-    &["tests/long/power_cut/", "tests/long/failing_disk/", "tests/long/simulation/", "src/sys/simulated/"];
+const EXEMPT_FOLDERS: &[&str] = &["tests/long/power_cut/", "tests/long/simulation/", "src/sys/simulated/"];
 
 /// The promises that each test defends, keyed by `path::function`.
 type PromisesByTest = BTreeMap<String, BTreeSet<String>>;

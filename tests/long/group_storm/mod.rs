@@ -2,13 +2,9 @@
 //! topics change, the disk fails, the process is killed, and power is lost. [`world`] lists the invariants that are
 //! checked after each step.
 //!
-//! The defaults are those of the full search (`THALWEG_FULL`). Otherwise a smaller sample runs.
+//! It stays beside the simulation, whose consumers neither subscribe by pattern nor lose a topic that they have subscribed to.
 //!
-//! | variable | default | meaning |
-//! |---|---|---|
-//! | `THALWEG_GROUP_STORM_STEPS` | 6000 | the total number of steps of all storms |
-//! | `THALWEG_GROUP_STORM_SEED` | 1 | the seed of the first storm; a failure prints its own seed |
-//!
+//! `THALWEG_TEST_SEED` is the seed of the first storm, and a failure prints its own seed.
 //! A failure is reported with the shortest reproducing list of steps that shrinking found.
 
 mod commits;
@@ -33,10 +29,6 @@ const STEPS_PER_STORM: usize = 80;
 
 /// The maximum number of runs for shrinking a failure.
 const SHRINK_ATTEMPTS: usize = 1500;
-
-fn variable(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
 
 /// Runs `steps` in a new directory, and returns the first violation.
 fn run(steps: &[StormStep]) -> Result<(), String> {
@@ -67,9 +59,8 @@ fn shrink(mut steps: Vec<StormStep>) -> Vec<StormStep> {
 
 #[test]
 fn group_invariants_hold_under_random_steps_and_faults() {
-    let (seed, steps) =
-        (variable("THALWEG_GROUP_STORM_SEED", 1), variable("THALWEG_GROUP_STORM_STEPS", search_size(1_200, 6_000)));
-    println!("THALWEG_GROUP_STORM_SEED={seed}");
+    let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let steps: u64 = search_size(1_200, 6_000);
     for seed in seed..seed + steps.div_ceil(STEPS_PER_STORM as u64) {
         let mut random = Random(seed);
         let disabled_steps = u128::from(random.next()) << 64 | u128::from(random.next());
@@ -78,7 +69,7 @@ fn group_invariants_hold_under_random_steps_and_faults() {
         if let Err(violation) = run(&storm) {
             let fewer = shrink(storm);
             let now = run(&fewer);
-            panic!("THALWEG_GROUP_STORM_SEED={seed}: {violation}\nwith fewer steps: {now:?}\n{fewer:#?}");
+            panic!("THALWEG_TEST_SEED={seed}: {violation}\nwith fewer steps: {now:?}\n{fewer:#?}");
         }
     }
 }

@@ -11,9 +11,9 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use super::workload::broker_config;
+use super::scenario::config_with_few_handles;
 use crate::random::Random;
-use crate::search_size::search_size;
+use crate::search_size::{is_long_search, search_size};
 
 /// When the simulated disk honors a request to drop a file's cached pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,19 +28,16 @@ enum DropsCache {
 
 /// Returns the seeds of the scenarios to run.
 fn seeds() -> Range<u64> {
-    let first = super::env_number(super::SEED, 1);
-    first..first + super::cuts() / 12
+    1..1 + if is_long_search() { 125 } else { search_size(4, 41) }
 }
 
 /// Returns enough seeds for a negative control, which stops at the first failure.
 fn seeds_of_controls() -> Range<u64> {
-    let first = seeds().start;
-    first..first + 200
+    1..201
 }
 
 #[test]
 fn records_acknowledged_after_recovery_from_failed_fsync_survive_power_cut() {
-    println!("{}={}", super::SEED, seeds().start);
     for drops in [DropsCache::Always, DropsCache::UnlessMapped, DropsCache::UnlessHeld] {
         let failure: Vec<_> = seeds().filter_map(|seed| run_scenario(seed, drops).err()).collect();
         assert!(
@@ -105,14 +102,14 @@ fn run_scenario_without_sync(seed: u64, drops: DropsCache, point: Option<SyncPoi
     if let Some(point) = point {
         scenario.disk.switch_off(point);
     }
-    let broker = scenario.disk.open_broker(&data, broker_config()).unwrap();
+    let broker = scenario.disk.open_broker(&data, config_with_few_handles()).unwrap();
     let preallocate = scenario.random.percent(50);
     let config = TopicConfig::new().durability(Durability::Fsync).preallocate(preallocate);
     broker.create_topic("t", 1, config.internal_segment_bytes(scenario.random.pick(&[1000, 20_000]))).unwrap();
     let mut broker = Some(broker);
     for _ in 0..1 + scenario.random.below(3) {
         scenario.send_with_faults(broker.take().unwrap(), &data, drops == DropsCache::UnlessHeld);
-        let open = || scenario.disk.open_broker(&data, broker_config());
+        let open = || scenario.disk.open_broker(&data, config_with_few_handles());
         let opened = open();
         let opened = opened.map_err(|error| format!("seed {seed}: reopening failed: {error}"))?;
         scenario.check(&opened, usize::MAX).map_err(|failure| format!("seed {seed}: after reopening: {failure}"))?;
@@ -129,7 +126,7 @@ fn run_scenario_without_sync(seed: u64, drops: DropsCache, point: Option<SyncPoi
         let to = dir.path().join(format!("after-{number}"));
         let failure = |failure: String| format!("seed {seed}, {cut}: {failure}");
         assert!(scenario.disk.cut(&cut).write(&data, &to).unwrap());
-        let after = SimulatedDisk::new().open_broker(&to, broker_config());
+        let after = SimulatedDisk::new().open_broker(&to, config_with_few_handles());
         scenario.check(&after.map_err(|error| failure(error.to_string()))?, at).map_err(failure)?;
     }
     drop(broker);

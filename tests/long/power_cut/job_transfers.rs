@@ -11,7 +11,7 @@ use thalweg::queue::{Queue, QueueConfig};
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerRecord, TopicConfig};
 
-use crate::search_size::search_size;
+use crate::search_size::{is_long_search, search_size};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -85,10 +85,10 @@ fn power_cut_loses_no_job_moving_between_topics() {
         let data = dir.path().join("data");
         let promised = run(&disk, &data, mode);
         let cuts = promised[0].1..=disk.operations();
-        let step = if super::is_long() { 1 } else { cuts.clone().count().div_ceil(search_size(5, 25)) };
+        let step = if is_long_search() { 1 } else { cuts.clone().count().div_ceil(search_size(5, 25)) };
         for at in cuts.rev().step_by(step) {
             let survivals = [Survival::Nothing, Survival::Everything];
-            for survival in survivals.into_iter().take(if super::is_long() { 2 } else { 1 }) {
+            for survival in survivals.into_iter().take(if is_long_search() { 2 } else { 1 }) {
                 let after = crate::temp_dir();
                 let path = after.path().join("data");
                 disk.cut(&Cut { at, survival, seed: at as u64 }).write(&data, &path).unwrap();

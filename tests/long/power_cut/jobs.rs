@@ -10,7 +10,7 @@ use thalweg::Durability;
 use thalweg::queue::{JobId, JobStatus, Priority, QueueConfig, Recurrence};
 use thalweg::simulation::{Fault, Survival};
 
-use crate::search_size::search_size;
+use crate::search_size::{is_long_search, search_size};
 use world::{DONE, HOUR, MINUTE, Restart, SECOND, World};
 
 const ENOSPC: i32 = 28;
@@ -18,7 +18,7 @@ const ENOSPC: i32 = 28;
 /// Returns the crashes to check within `operations`. A kill leaves what `Survival::Everything` does. The default run
 /// checks a sample of them.
 fn crashes(operations: RangeInclusive<usize>) -> impl Iterator<Item = (usize, Survival)> {
-    let survivals = if super::is_long() { Survival::ALL } else { &[Survival::Nothing, Survival::Everything] };
+    let survivals = if is_long_search() { Survival::ALL } else { &[Survival::Nothing, Survival::Everything] };
     operations
         .rev()
         .flat_map(move |at| survivals.iter().map(move |survival| (at, *survival)))

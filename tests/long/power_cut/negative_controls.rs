@@ -5,24 +5,16 @@ use std::fs;
 use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::campaign::search;
 use super::scenario::{name, send};
 use super::scenarios::SCENARIOS;
-use super::workload_kind::WorkloadKind;
-use crate::search_size::search_size;
+use crate::search_size::{is_long_search, search_size};
 
 #[test]
 fn negative_control_each_scenario_needs_its_syncs() {
     let controls = SCENARIOS.iter().flat_map(|(scenario, points)| points.iter().map(move |point| (scenario, *point)));
-    for (run_scenario, point) in controls.step_by(if super::is_long() { 1 } else { search_size(10, 3) }) {
+    for (run_scenario, point) in controls.step_by(if is_long_search() { 1 } else { search_size(10, 3) }) {
         assert!(run_scenario(Some(point)).is_err(), "omitting {point} was not detected");
     }
-}
-
-#[test]
-fn negative_control_kills_need_the_sync_of_recovered_names() {
-    search(1, search_size(8, 60), WorkloadKind::Kills, None).unwrap();
-    search(1, 2000, WorkloadKind::Kills, Some(SyncPoint::RecoveredNames)).unwrap_err();
 }
 
 /// The file of a deleted topic would make the next open delete partitions of that name which an operator has copied in.

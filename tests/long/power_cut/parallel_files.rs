@@ -69,8 +69,9 @@ fn lowest_end_after(scenario: &Scenario, cut: &Cut) -> Result<Option<Offset>, St
     let data = dir.path().join("data");
     assert!(scenario.disk.cut(cut).write(&scenario.data, &data).unwrap());
     super::metadata_files::check(&data)?;
-    let broker =
-        super::workload::disk(None).open_broker(&data, BrokerConfig::new()).map_err(|error| error.to_string())?;
+    let broker = thalweg::simulation::SimulatedDisk::new()
+        .open_broker(&data, BrokerConfig::new())
+        .map_err(|error| error.to_string())?;
     let report = broker.recovery();
     let count = report.partitions.iter().filter(|found| found.partition.topic() == "t").count();
     if !report.is_whole() || ![0, PARTITIONS as usize].contains(&count) {

@@ -42,7 +42,7 @@ pub(crate) struct CrashedDirectory {
 impl Scenario {
     pub(crate) fn begin(skipped_sync: Option<SyncPoint>) -> Self {
         let dir = crate::temp_dir();
-        Scenario { skipped_sync, disk: super::workload::disk(skipped_sync), data: dir.path().join("data"), dir }
+        Scenario { skipped_sync, disk: disk(skipped_sync), data: dir.path().join("data"), dir }
     }
 
     pub(crate) fn open(&self) -> Broker {
@@ -51,7 +51,7 @@ impl Scenario {
 
     /// Switches to a new simulated disk, so that all current files count as durable.
     pub(crate) fn make_all_durable(&mut self) {
-        self.disk = super::workload::disk(self.skipped_sync);
+        self.disk = disk(self.skipped_sync);
     }
 
     /// Creates a cleanly closed log with one batch per value, and returns its directory.
@@ -86,8 +86,7 @@ impl Scenario {
             for at in (from..=self.now()).filter(|at| (self.now() - at + number).is_multiple_of(stride)) {
                 let (check_every_cut, after) = (Cut { at, survival, seed }, self.dir.path().join("after"));
                 let exists = self.disk.cut(&check_every_cut).write(self.dir.path(), &after).unwrap();
-                let state =
-                    CrashedDirectory { at, disk: super::workload::disk(self.skipped_sync), data: after.join("data") };
+                let state = CrashedDirectory { at, disk: disk(self.skipped_sync), data: after.join("data") };
                 let outcome = if exists { check(&state) } else { Ok(()) };
                 outcome.map_err(|failure| format!("{check_every_cut}: {failure}"))?;
                 fs::remove_dir_all(&after).unwrap();
@@ -120,6 +119,20 @@ impl CrashedDirectory {
         found.pop();
         Ok(found.into_iter().map(|seen| seen.value).collect())
     }
+}
+
+/// Creates a simulated disk on which the syncs at `skipped_sync` do nothing.
+fn disk(skipped_sync: Option<SyncPoint>) -> SimulatedDisk {
+    let disk = SimulatedDisk::new();
+    if let Some(point) = skipped_sync {
+        disk.switch_off(point);
+    }
+    disk
+}
+
+/// Returns settings with which the broker must often close a file to open another.
+pub(crate) fn config_with_few_handles() -> BrokerConfig {
+    BrokerConfig::new().max_open_files(Some(3))
 }
 
 pub(crate) fn name() -> TopicPartition {

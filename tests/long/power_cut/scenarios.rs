@@ -33,6 +33,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
     (truncate_torn_log, &[SyncPoint::LeaderEpochs, SyncPoint::LeaderEpochsName]),
     (import_directories, &[]),
     (kill_with_unsynced_record, &[SyncPoint::RecoveredSegment]),
+    (kill_with_unsynced_segment_name, &[SyncPoint::RecoveredNames]),
     (create_topic, &[SyncPoint::PartitionName]),
     (create_partitions, &[SyncPoint::PartitionFileName]),
     (delete_topic, &[SyncPoint::PartitionRenamed]),
@@ -217,6 +218,26 @@ fn kill_with_unsynced_record(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     let seen = scenario.now();
     scenario.disk.kill_broker(broker);
     scenario.check_every_cut(seen, |crashed| is_one_of(&crashed.values()?, &[&[&value]]))
+}
+
+/// Kills a process that has rolled a segment without syncing its name. A record that the next one appends there must be durable.
+fn kill_with_unsynced_segment_name(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let scenario = Scenario::begin(skipped_sync);
+    let broker = scenario.open();
+    broker.create_topic("t", 1, config().durability(Durability::Os).internal_segment_bytes(1000)).unwrap();
+    let values = ["a".repeat(600), "b".repeat(600), "c".to_owned()];
+    send(&broker, &values[0])?;
+    send(&broker, &values[1])?;
+    scenario.disk.kill_broker(broker);
+    scenario.disk.restart();
+    let broker = scenario.open();
+    let record = ProducerRecord::new("t", &values[2]).durability(Durability::Fsync);
+    broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
+    let acknowledged = scenario.now();
+    scenario.disk.kill_broker(broker);
+    scenario.check_every_cut(acknowledged, |crashed| {
+        is_one_of(&crashed.values()?, &[&values.each_ref().map(String::as_str)])
+    })
 }
 
 fn delete_topic(skipped_sync: Option<SyncPoint>) -> Result<(), String> {

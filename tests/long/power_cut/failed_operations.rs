@@ -1,20 +1,17 @@
-//! Minimal regression tests for defects that the fault search has found. A defect that is not fixed yet gets
-//! `should_panic` here, and an entry in [`known_defects`](super::known_defects).
+//! Single operations of the disk that fail at a moment at which the engine once went wrong.
 
 use std::path::Path;
 
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
-use thalweg::{
-    Broker, ConsumerConfig, Durability, Offset, Producer, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
-};
+use thalweg::{Broker, ConsumerConfig, Durability, Offset, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::case::{EINTR, EMFILE, ENOSPC};
-use super::model::{GROUP, committed};
-use super::session::broker_config;
+use super::scenario::{config_with_few_handles, name};
 
-fn name() -> TopicPartition {
-    TopicPartition::new("t", 0)
-}
+const EINTR: i32 = 4;
+const EMFILE: i32 = 24;
+const ENOSPC: i32 = 28;
+
+const GROUP: &str = "group";
 
 fn send(producer: &Producer, count: usize) -> thalweg::Result<()> {
     (0..count).try_for_each(|_| producer.send(ProducerRecord::new("t", "value").partition(0))?.wait().map(drop))
@@ -32,7 +29,7 @@ fn set_up(dir: &Path, durability: Durability) -> (SimulatedDisk, Broker, Produce
 }
 
 fn open(disk: &SimulatedDisk, dir: &Path) -> Broker {
-    disk.open_broker(dir, broker_config()).unwrap()
+    disk.open_broker(dir, config_with_few_handles()).unwrap()
 }
 
 fn delete_records(broker: &Broker, before: Offset) -> thalweg::Result<Offset> {
@@ -51,7 +48,7 @@ fn io_error_while_loading_committed_offsets_does_not_make_group_skip_records() {
     let data = dir.path().join("data");
     let (disk, broker, producer) = set_up(&data, Durability::Os);
     let config = ConsumerConfig::new().group_id(GROUP).enable_auto_commit(false);
-    broker.consumer(config).unwrap().commit_sync_offsets(&[(name(), 10.into())]).unwrap();
+    broker.consumer(config.clone()).unwrap().commit_sync_offsets(&[(name(), 10.into())]).unwrap();
     let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
     drop((broker, producer));
     let mut failed_opens = 0;
@@ -60,13 +57,14 @@ fn io_error_while_loading_committed_offsets_does_not_make_group_skip_records() {
         disk.cut(&cut).write(&data, &after_cut).unwrap();
         let disk = SimulatedDisk::new();
         disk.fail(Fault::of(OperationKind::Open).after(after).errno(EMFILE));
-        let opened = disk.open_broker(&after_cut, broker_config());
+        let opened = disk.open_broker(&after_cut, config_with_few_handles());
         disk.heal();
         failed_opens += usize::from(opened.is_err());
         let intact = opened.ok().filter(|broker| crate::is_usable(broker.recovery()));
         let broker = intact.unwrap_or_else(|| open(&disk, &after_cut));
         send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), 3).unwrap();
-        let (end, committed) = (3, committed(&broker, &name()).unwrap().unwrap());
+        let commits = broker.consumer(config.clone()).unwrap().committed(&[name()]).unwrap();
+        let (end, committed) = (3, commits[0].1.as_ref().unwrap().offset());
         assert!(committed <= end, "the group skips records: its offset is {committed}, but the log ends at {end}");
         broker.close().unwrap();
     }
