@@ -85,9 +85,6 @@
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("thalweg requires a 64-bit target: it maps log segments of up to 2 GiB each into the address space");
 
-#[cfg(all(test, not(all(feature = "async", feature = "_scheduler"))))]
-compile_error!("the tests need two features: run `cargo test` without `-p`, or add `--features async,_scheduler`");
-
 // Declared first, because rustdoc lists the methods of `Broker` in module order.
 mod open;
 
