@@ -46,10 +46,7 @@ const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
         ("src/topic/background/clock_jump.rs", &[Clocks, ClocksName]),
         ("tests/engine/transactions.rs", &[AbortedIndex]),
         ("tests/long/power_cut/evicted_handle.rs", &[EvictedSegment]),
-        (
-            "tests/long/power_cut/negative_controls.rs",
-            &[FollowedSegmentName, ProducerIds, RecoveredNames, TopicFileRemoved],
-        ),
+        ("tests/long/power_cut/negative_controls.rs", &[FollowedSegmentName, ProducerIds, TopicFileRemoved]),
         (
             "tests/long/power_cut/scenarios.rs",
             &[
@@ -63,6 +60,7 @@ const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
                 LeaderEpochsName,
                 PartitionRenamed,
                 PossibleLoss,
+                RecoveredNames,
                 ReplacementStep,
                 SideFile,
                 SideFileName,
@@ -137,7 +135,8 @@ fn interrupted_syncs_keep_all_promises() {
         sites.dedup_by_key(|(site, _)| site.step);
     }
     let runs = if variables.has_seeds { variables.seeds.clone().count() } else { search_size(10, sites.len()) };
-    for number in 0..runs {
+    let first = variables.seeds.start as usize; // so that consecutive ranges continue with the next rounds
+    for number in first..first + runs {
         let (round, index) = (number / sites.len(), number % sites.len());
         let (site, reaching) = sites[index];
         let way = match site.step {

@@ -36,6 +36,7 @@ features! {
         CompactedQueue DeletedQueue OwnAttempts RunNow FollowUps PollingJobs;
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
         Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
+    WITH_RETENTION_GROUPS: UnsyncedOffsets;
 }
 
 /// The ways in which a process can end.
@@ -146,6 +147,11 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
             let removed = if scenario.focus.contains(&first) { second } else { pick(&[first, first, second]) };
             features.remove(if scenario.focus.contains(&removed) { &first } else { &removed });
         }
+    }
+    if scenario.focus.is_empty() && !has_jobs && features.contains(&RetentionGroups) && one_in(4) {
+        features.extend(WITH_RETENTION_GROUPS);
+        // The models of these require durable commits.
+        features.retain(|it| ![Groups, Transactions, Pipeline, ScheduledRecords, Auditor].contains(it));
     }
     if features.contains(&LostMachines) {
         features.insert(Replica);

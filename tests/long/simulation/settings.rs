@@ -120,6 +120,7 @@ impl Plan {
             ("log.cleaner.dedupe.buffer.size", pick(&["1048576", "2097152"])),
             ("log.cleaner.io.buffer.load.factor", pick(&["0.5", "0.9"])),
             ("log.cleaner.io.max.bytes.per.second", pick(&["-1", "-1", "5000000"])),
+            ("offsets.topic.durability", if self.has(UnsyncedOffsets) { pick(&["os", "interval"]) } else { "fsync" }),
             ("offsets.topic.num.partitions", self.internal_partitions[0]),
             ("share.coordinator.state.topic.num.partitions", self.internal_partitions[1]),
             ("group.initial.rebalance.delay.ms", pick(&["0", "0", "200"])),

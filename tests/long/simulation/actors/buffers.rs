@@ -82,7 +82,9 @@ impl Actors<'_> {
     fn check_start(&self, buffer: usize, log: &Partition) -> Option<Offset> {
         let start =
             self.process.call(Need::Buffers, format!("find the start of {}", BUFFERS[buffer]), || log.log_start())?;
-        self.process.models().buffers[buffer].check_start(start);
+        if self.process.models().buffers[buffer].check_start(start) {
+            self.process.world().branches().on_rare_event(BUFFERS[buffer], Feature::PowerCuts);
+        }
         Some(start)
     }
 

@@ -265,11 +265,13 @@ impl Actors<'_> {
 
     /// Checks that a search by time finds the first record which is late enough, or a marker before it.
     fn audit_search_by_time(&self, read: &Read) -> Option<()> {
-        let time = read.records.get(below(read.records.len().max(1)))?.timestamp;
+        let time = pick(&[0, read.records.get(below(read.records.len().max(1)))?.timestamp]);
         let search = || self.broker.partition(&partition_name(read.place))?.list_offset(OffsetSpec::Timestamp(time));
         let found = self.process.call(Need::Read(read.place), format!("search for the time {time}"), search)?;
         let first = read.records.iter().find(|record| time <= record.timestamp)?.offset;
-        let is_marker = |offset| offset < first && read.records.iter().all(|record| record.offset != offset);
+        let is_marker = |offset| {
+            (read.offsets.start..first).contains(&offset) && read.records.iter().all(|record| record.offset != offset)
+        };
         assert!(found.is_some_and(|it| it.offset == first || is_marker(it.offset)), "{found:?} is not at {first}");
         Some(())
     }

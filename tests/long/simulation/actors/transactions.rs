@@ -101,6 +101,10 @@ impl Actors<'_> {
                 producer.send_offsets_to_transaction(&offsets, &group)
             })?;
         }
+        let is_overtaken = one_in(6);
+        if is_overtaken {
+            self.overtake_offset(sender, id)?;
+        }
         if process.plan.sometimes(Feature::FencedProducers, 5) {
             return self.commit_after_takeover(sender, id);
         }
@@ -128,7 +132,31 @@ impl Actors<'_> {
                 process.models().logs.set_transaction(number, Transaction::Committed(process.now()));
             }
         }
+        if is_overtaken {
+            self.check_overtaken_offset(transaction, id)?;
+        }
         Some(producer)
+    }
+
+    /// Adds an offset to the transaction, and then commits another one for the same partition outside it.
+    fn overtake_offset(&self, sender: Sender<'_>, id: &str) -> Option<()> {
+        let (group, transaction) = (format!("overtaken-{id}"), sender.transaction?);
+        let offsets = |text| [(partition_name((STABLE, 0)), OffsetAndMetadata::new(0).with_metadata(text))];
+        self.call_in(transaction, "overtake an offset of", || {
+            let metadata = self.broker.consumer(ConsumerConfig::new().group_id(&group))?.group_metadata()?;
+            sender.producer.send_offsets_to_transaction(&offsets("earlier"), &metadata)?;
+            self.broker.alter_group_offsets(&group, &offsets("later"))
+        })
+    }
+
+    /// Checks that the later of the two commits counts, however the transaction has ended.
+    fn check_overtaken_offset(&self, transaction: OpenTransaction, id: &str) -> Option<()> {
+        self.call_in(transaction, "read the overtaken offset of", || {
+            let consumer = self.broker.consumer(ConsumerConfig::new().group_id(format!("overtaken-{id}")))?;
+            let found = consumer.committed(&[partition_name((STABLE, 0))])?.remove(0).1;
+            assert!(found.is_none_or(|it| it.metadata() == "later"), "D7: an earlier offset replaces a later commit");
+            Ok(())
+        })
     }
 
     /// Lets a new producer take over, and checks that the old one can commit nothing. Returns the new one.

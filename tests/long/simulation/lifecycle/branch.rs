@@ -9,7 +9,7 @@ use std::time::Duration;
 use thalweg::scheduler::{self, thread};
 use thalweg::simulation::{Cut, SimulatedDisk, Survived};
 
-use super::{End, Machine, choose_survival, show_files};
+use super::{End, Machine, choose_survival, count_and_show_operations, show_files};
 use crate::actors::Actors;
 use crate::aims::Aims;
 use crate::branches::Branches;
@@ -35,6 +35,7 @@ pub(crate) fn take_branch(process: &Arc<Process>, ending: Feature) {
     process.note(format!("* a branch begins with {ending:?}, and {:?} survives", cut.survival));
     let frozen = Arc::clone(process);
     if let Some(failure) = scheduler::branch(move || run_branch(&frozen, ending, survived)).failure {
+        count_and_show_operations(&process.disk);
         panic!("{failure}");
     }
     restore_world();

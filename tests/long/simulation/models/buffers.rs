@@ -9,6 +9,7 @@ use thalweg::Offset;
 use super::faults::Need;
 use super::{Environment, Restart, Span};
 use crate::history::Moment;
+use crate::plan::Feature;
 
 /// The topics. Each has one partition.
 pub(crate) const BUFFERS: [&str; 2] = ["released", "awaited"];
@@ -34,6 +35,7 @@ pub(crate) struct Buffer {
     /// The acknowledged records that no failure can have removed.
     records: BTreeMap<Offset, Record>,
     next_number: u64,
+    last_start: Offset,
     /// For each reader, the highest offset below which it may have let the records go.
     progress: Vec<Offset>,
     /// Where [`LATE_GROUP`] has begun, and since when that is certain.
@@ -47,6 +49,7 @@ impl Buffer {
             name: BUFFERS[buffer],
             records: BTreeMap::new(),
             next_number: 0,
+            last_start: 0,
             progress: vec![0; if buffer == AWAITED { NAMED_GROUPS.len() } else { 1 }],
             late_start: None,
         }
@@ -84,9 +87,11 @@ impl Buffer {
         self.progress[reader] = offset;
     }
 
-    pub(crate) fn check_start(&self, start: Offset) {
+    /// Checks the log start, and returns whether it has risen since the last call.
+    pub(crate) fn check_start(&mut self, start: Offset) -> bool {
         let is_released = self.progress.iter().all(|progress| start <= *progress);
         assert!(is_released, "D42: {} starts at {start}, but its readers are at {:?}", self.name, self.progress);
+        std::mem::replace(&mut self.last_start, start) < start
     }
 
     /// Checks that a read of `offsets` has found the numbers of all certain records.
@@ -113,6 +118,7 @@ impl Buffer {
     pub(crate) fn restart(&mut self, restart: &Restart) {
         if restart.is_restore() || restart.may_lose_unsynced(Need::Buffers, &self.environment.faults) {
             self.records.retain(|_, record| restart.keep(record.synced).is_some());
+            self.late_start.take_if(|_| self.environment.plan.has(Feature::UnsyncedOffsets));
         }
         self.late_start.take_if(|(_, since)| restart.keep(Some(*since)).is_none());
     }

@@ -43,6 +43,8 @@ pub(crate) struct Replica {
     failed_requests: u32,
     /// When the store last delayed a request.
     last_delay: Moment,
+    /// The time at which that delay ends.
+    delayed_until: Duration,
     /// When the writer's process was opened. It is `NEVER` while there is no writer.
     opened: Moment,
     last_check: Moment,
@@ -62,6 +64,7 @@ impl Replica {
             failures: None,
             failed_requests: 0,
             last_delay: Moment::default(),
+            delayed_until: Duration::ZERO,
             opened: Moment::NEVER,
             last_check: Moment::default(),
             knows_replica: false,
@@ -82,7 +85,7 @@ impl Replica {
 
     pub(crate) fn on_change(&mut self, topic: &'static str, call: Span) {
         if self.newest_point.max(self.opened) < call.start {
-            let (in_earlier_processes, spent) = Default::default();
+            let (in_earlier_processes, spent) = (Duration::ZERO, self.delayed_until.saturating_sub(call.end.time));
             self.changes.push(Change { topic, began: call.start, acknowledged: call.end, in_earlier_processes, spent });
         }
     }
@@ -93,7 +96,7 @@ impl Replica {
     }
 
     pub(crate) fn spend(&mut self, time: Duration, now: Moment) {
-        self.last_delay = now;
+        (self.last_delay, self.delayed_until) = (now, self.delayed_until.max(now.time + time));
         self.changes.iter_mut().for_each(|change| change.spent += time);
     }
 

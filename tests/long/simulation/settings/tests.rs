@@ -26,7 +26,7 @@ const NEEDS_C: &str = "The codec needs a C compiler, which the simulation does w
 const NO_EXPIRY: &str =
     "The actors use their state until the run ends, and it must not expire early, even after a jump of the clock.";
 const ACKNOWLEDGEMENTS: &str =
-    "The models require durable commits and acknowledgements (D7, D23). `tests/engine` covers the weaker modes.";
+    "The models require durable acknowledgements (D23). `tests/engine` covers the weaker modes.";
 
 /// The settings that do not vary, by the section of the manual's page, with the reason.
 const EXEMPT: &[(&str, &[&str], &str)] = &[
@@ -53,7 +53,7 @@ const EXEMPT: &[(&str, &[&str], &str)] = &[
     (BROKERS, &["group.max.session.timeout.ms", "group.consumer.max.session.timeout.ms"], ONE_CALL),
     (BROKERS, &["group.consumer.max.heartbeat.interval.ms", "offset.metadata.max.bytes"], ONE_CALL),
     (BROKERS, &["transaction.max.timeout.ms"], ONE_CALL),
-    (BROKERS, &["offsets.topic.durability", "share.coordinator.state.topic.durability"], ACKNOWLEDGEMENTS),
+    (BROKERS, &["share.coordinator.state.topic.durability"], ACKNOWLEDGEMENTS),
     (BROKERS, &["share.coordinator.state.topic.segment.bytes"], TOO_LARGE),
     (BROKERS, &["producer.id.expiration.ms", "transactional.id.expiration.ms"], NO_EXPIRY),
     (BROKERS, &["group.consumer.migration.policy"], "It has one value."),
