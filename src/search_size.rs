@@ -1,4 +1,4 @@
-//! The size of fault searches in tests. The integration tests include this file by its path.
+//! The size of fault searches in tests, and the report of a test that cannot run. The integration tests include this file by its path.
 //!
 //! By default, each search runs a short seeded sample. `.ci/run` sets `THALWEG_FULL` and runs all of it.
 
@@ -22,4 +22,10 @@ fn is_set(name: &str) -> bool {
 /// Returns `full` in a full search, and `sample` otherwise.
 pub(crate) fn search_size<T>(sample: T, full: T) -> T {
     if is_full_search() { full } else { sample }
+}
+
+/// Says that a test cannot run here. The gate counts these lines.
+#[expect(clippy::print_stdout, reason = "this is the output of a test")]
+pub(crate) fn skip(reason: &str) {
+    println!("skipped: {reason}");
 }

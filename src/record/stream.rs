@@ -274,7 +274,7 @@ mod tests {
     fn streaming_decompression_rejects_malformed_batches() {
         let codec = Compression::Lz4;
         if !codec.is_supported() {
-            return;
+            return crate::search_size::skip("this build lacks lz4");
         }
         let whole = batch(codec, &[DECOMPRESS_CHUNK_LEN, 5]);
         let with_count = |count: i32| [&whole[..57], &count.to_be_bytes(), &whole[61..]].concat();

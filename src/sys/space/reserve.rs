@@ -381,6 +381,7 @@ pub(crate) fn is_disk_full_error(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::search_size::skip;
     use crate::sys::{Faults, FaultyDisk, OpenMode};
 
     const RESERVE_LEN: u64 = 4 * RELEASE_STEP_BYTES;
@@ -425,7 +426,7 @@ mod tests {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
-            return; // the file system does not support preallocation
+            return skip("this file system cannot preallocate");
         }
         let files = fixture.files();
         assert_eq!(reserve.retry_io_releasing_space(failing(2)).unwrap(), 7);
@@ -439,7 +440,7 @@ mod tests {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
-            return;
+            return skip("this file system cannot preallocate");
         }
         let full = reserve
             .retry_io_releasing_space(|| -> io::Result<()> { Err(io::ErrorKind::QuotaExceeded.into()) })
@@ -455,7 +456,7 @@ mod tests {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
-            return; // these platforms reserve no space
+            return skip("this platform does not preallocate");
         }
         let files = fixture.files() - 1;
         reserve.retry_io_releasing_up_to_half(failing(usize::MAX)).unwrap_err();
@@ -474,9 +475,10 @@ mod tests {
     fn reserving_space_again_fails_while_disk_is_full() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
-        if fixture.len() == 0 || !reserve.release_some_space(DiskReserveAllowance::All) {
-            return;
+        if fixture.len() == 0 {
+            return skip("this file system cannot preallocate");
         }
+        assert!(reserve.release_some_space(DiskReserveAllowance::All));
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
             *fixture.faults.next_preallocate_error.lock() = Some(kind);
             assert_eq!(reserve.restore_if_depleted().unwrap_err().kind(), kind);

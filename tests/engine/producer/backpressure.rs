@@ -1,10 +1,6 @@
 //! A stress test of backpressure. Eight threads use every send method of a producer with little memory, while topics
 //! are created, altered and deleted and the producer is flushed and closed. Every acknowledgement must complete, every
 //! callback must run once, and all memory must be released.
-//!
-//! | variable | default | |
-//! |---|---|---|
-//! | `THALWEG_STRESS_ROUNDS` | 6, or 20 in a full search | rounds |
 
 use std::io::Write;
 use std::sync::Arc;
@@ -18,7 +14,6 @@ use crate::random::Random;
 use crate::search_size::search_size;
 use crate::support::{block_on, used_memory, with_schedules};
 
-const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const THREADS: u64 = 8;
 const RECORDS: u64 = 150;
 
@@ -35,7 +30,7 @@ struct Counts {
 
 #[test]
 fn all_sends_complete_without_leaking_buffer_memory_under_random_load() {
-    let rounds: u64 = std::env::var(ROUNDS).map_or(search_size(6, 20), |rounds| rounds.parse().unwrap());
+    let rounds: u64 = search_size(6, 20);
     let counts = Arc::new(Counts::default());
     let shared = Arc::clone(&counts);
     with_schedules(rounds, move || round(scheduler::random(), &shared));

@@ -35,7 +35,7 @@ fn write_large_batches(codec: Compression) -> (TestDir, Vec<usize>) {
 fn batches_over_64_mib_decompressed_are_readable_by_every_api() {
     let codec = Compression::Lz4;
     if !codec.is_supported() {
-        return;
+        return crate::search_size::skip("this build lacks lz4");
     }
     let (store, lens) = write_large_batches(codec);
     assert!(verify(store.dir.path()).unwrap().findings.is_empty(), "{}", verify(store.dir.path()).unwrap());

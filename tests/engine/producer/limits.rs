@@ -209,7 +209,7 @@ fn oversized_batch_is_split_and_only_oversized_records_fail() {
 #[test]
 fn batch_with_overestimated_compression_is_split() {
     if !Compression::Gzip.is_supported() {
-        return;
+        return crate::search_size::skip("this build lacks gzip");
     }
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
@@ -353,7 +353,7 @@ fn record_that_compresses_below_topic_limit_is_accepted() {
     let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
     let codec = Compression::Lz4;
     if !codec.is_supported() {
-        return;
+        return crate::search_size::skip("this build lacks lz4");
     }
     let producer = broker.producer(ProducerConfig::new().compression_type(codec)).unwrap();
     let small = producer.send(ProducerRecord::new("t", &vec![7; 50_000])).unwrap();

@@ -6,8 +6,8 @@ use super::client::ClientKind::{self, Dynamic, Static, TwoStepJoin};
 use super::world::{GroupModel, InjectedBug, ModelAction};
 use crate::search_size::search_size;
 
-/// The environment variable that sets how many states to explore for configurations that are too large to search fully.
-const STATE_LIMIT_VARIABLE: &str = "THALWEG_GROUP_WORLDS";
+/// How many states to explore for configurations that are too large to search fully.
+const STATES_MAX: usize = 300;
 
 /// The explored state graph. States are identified by their fingerprints.
 #[derive(Default)]
@@ -117,11 +117,10 @@ fn group_becomes_stable_when_joins_require_a_member_id() {
 
 #[test]
 fn groups_of_up_to_four_members_become_stable() {
-    let limit = std::env::var(STATE_LIMIT_VARIABLE).map_or(300, |worlds| worlds.parse().unwrap());
-    assert_model_holds(&[Dynamic, Static, Static], 0, limit);
-    assert_model_holds(&[Dynamic, TwoStepJoin], 1, limit);
-    assert_model_holds(&[Dynamic, TwoStepJoin, Static], 1, limit);
-    assert_model_holds(&[Dynamic; 4], 0, limit);
+    assert_model_holds(&[Dynamic, Static, Static], 0, STATES_MAX);
+    assert_model_holds(&[Dynamic, TwoStepJoin], 1, STATES_MAX);
+    assert_model_holds(&[Dynamic, TwoStepJoin, Static], 1, STATES_MAX);
+    assert_model_holds(&[Dynamic; 4], 0, STATES_MAX);
 }
 
 /// Negative control: the model checker must detect each injected bug.
