@@ -1,4 +1,4 @@
-# The tests on each system, at every push. Once a week with longer searches, and all long checks on Linux.
+# At every push: the gate on Linux, and the README's test command on other systems. Once a week: the long checks, and a search.
 name: test
 on:
   push:
@@ -10,11 +10,29 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps:
+          - dependencies format clippy documentation features minimum_rust deny web_assets planted_faults
+          - build tests real_disk
+          - slow_tests simulation
+          - examples kafka kafka_queue clients benches instructions code_size
+          - musl
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --component clippy,rustfmt --target x86_64-unknown-linux-musl && rustup default stable
+      - run: sudo apt-get update && sudo apt-get install --yes valgrind kcat
+      - run: .ci/run ${{ matrix.steps }}
+
   test:
     strategy:
       fail-fast: false
       matrix:
-        system: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, windows-latest]
+        system: [ubuntu-24.04-arm, macos-latest, windows-latest]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 90
     steps:
@@ -22,27 +40,24 @@ jobs:
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: cargo test --no-fail-fast && cargo test-slow --no-fail-fast
         shell: bash
-        env:
-          THALWEG_FULL: "1"
-          THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}
 
-  musl:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal --target x86_64-unknown-linux-musl && rustup default stable
-      - run: .ci/run musl
-
-  long:
+  weekly:
     if: github.event_name == 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [THALWEG_LONG=1 .ci/run, .ci/search 120]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        if: contains(matrix.command, 'search')
+        with:
+          path: target/search
+          key: search-${{ github.run_id }}
+          restore-keys: search-
       - run: rustup toolchain install stable --component clippy,rustfmt && rustup default stable
       - run: rustup target add aarch64-unknown-linux-gnu x86_64-unknown-linux-musl
       - run: sudo apt-get update && sudo apt-get install --yes qemu-user gcc-aarch64-linux-gnu
-      - run: .ci/run
-        env:
-          THALWEG_LONG: "1"
+      - run: ${{ matrix.command }}

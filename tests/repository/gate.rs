@@ -1,23 +1,76 @@
-//! A release run of the gate must fail on each skip that has no listed reason.
+//! A release run must fail on each skip that has no listed reason, and resume after the steps that have passed.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use tempfile::TempDir;
+
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Runs the step `wine` in a copy of the gate, with `script` in place of Wine. Returns whether it has passed, and its summary.
+const COMMIT: &str =
+    "git add . && git -c user.name=test -c user.email=test@example.org commit -q --allow-empty -m Test";
+
+/// A repository with a copy of the gate.
+struct Gate(TempDir);
+
+impl Gate {
+    /// Commits the copy, with `script` in place of Wine.
+    fn new(allowed_skips: &str, script: &str) -> Self {
+        let gate = Gate(tempfile::tempdir().unwrap());
+        // A child writes the scripts. If this process did, another test's child could inherit the descriptor and make them busy.
+        let copy = r#"cp -r "$1/.ci" "$1/.cargo" "$1/.gitignore" "$1/Cargo.toml" . && printf '#!/bin/sh\n%s\n' "$2" >.ci/wine"#;
+        gate.shell(copy, &[ROOT, script]);
+        fs::write(gate.0.path().join(".ci/allowed_skips"), allowed_skips).unwrap();
+        gate.shell(&format!("git init -q && {COMMIT}"), &[]);
+        gate
+    }
+
+    fn shell(&self, script: &str, arguments: &[&str]) {
+        let output =
+            Command::new("sh").current_dir(&self.0).args(["-c", script, "sh"]).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    /// Returns whether the run has passed, and its output.
+    fn run(&self, is_release: bool, argument: &str) -> (bool, String) {
+        let mut gate = Command::new(self.0.path().join(".ci/run"));
+        gate.arg(argument).env_remove("CARGO_TARGET_DIR").env("THALWEG_RELEASE", if is_release { "1" } else { "" });
+        let output = gate.output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    }
+}
+
+/// Runs the step `wine` of a new copy. Returns whether it has passed, and its summary.
 fn run_gate(is_release: bool, allowed_skips: &str, script: &str) -> (bool, String) {
-    let dir = tempfile::tempdir().unwrap();
-    // A child writes the scripts. If this process did, another test's child could inherit the descriptor and make them busy.
-    let copy = r#"cp -r "$1/.ci" "$1/.cargo" "$1/Cargo.toml" . && printf '#!/bin/sh\n%s\n' "$2" >.ci/wine"#;
-    assert!(Command::new("sh").current_dir(&dir).args(["-c", copy, "sh", ROOT, script]).status().unwrap().success());
-    fs::write(dir.path().join(".ci/allowed_skips"), allowed_skips).unwrap();
-    let mut gate = Command::new(dir.path().join(".ci/run"));
-    gate.arg("wine").env_remove("THALWEG_ROW_SKIPS").env("THALWEG_RELEASE", if is_release { "1" } else { "" });
-    let output = gate.output().unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    (output.status.success(), printed.split_once("=== summary").unwrap().1.to_owned())
+    let (has_passed, printed) = Gate::new(allowed_skips, script).run(is_release, "wine");
+    (has_passed, printed.split_once("=== summary").unwrap().1.to_owned())
+}
+
+#[test]
+fn release_run_repeats_only_the_steps_that_have_not_passed_on_its_commit() {
+    let gate = Gate::new("", "echo the step runs; test -e target/works");
+    let run = || {
+        let (has_passed, printed) = gate.run(true, "wine");
+        (has_passed, printed.contains("the step runs"))
+    };
+    assert_eq!([run(), run()], [(false, true); 2]);
+    gate.shell("touch target/works", &[]);
+    assert_eq!([run(), run()], [(true, true), (true, false)]);
+    gate.shell("touch uncommitted", &[]);
+    assert_eq!(run(), (false, false));
+    gate.shell(COMMIT, &[]);
+    assert_eq!(run(), (true, true));
+}
+
+#[test]
+fn workflow_runs_every_ordinary_step() {
+    let (_, help) = Gate::new("", "").run(false, "--help");
+    let workflow = fs::read_to_string(Path::new(ROOT).join(".github/workflows/test.yml")).unwrap();
+    let matrix = workflow.split_once("steps:").unwrap().1.split_once("runs-on:").unwrap().0;
+    for step in help.lines().next().unwrap().strip_prefix("steps: ").unwrap().split(' ') {
+        assert!(matrix.split_whitespace().any(|name| name == step), "the workflow omits {step}");
+    }
 }
 
 #[test]
@@ -50,7 +103,10 @@ fn entry_allows_a_skip_only_with_its_step_its_text_and_a_reason() {
 #[test]
 fn failed_step_fails_the_run_and_reports_its_skips() {
     let (has_passed, summary) = run_gate(false, "", "echo 'skip: no disk'; exit 1");
-    assert!(!has_passed && summary.contains("wine: no disk\nFAILED in: wine"), "{summary}");
+    assert!(
+        !has_passed && summary.contains("\n  wine: no disk\n") && summary.ends_with("FAILED in: wine\n"),
+        "{summary}"
+    );
 }
 
 #[test]

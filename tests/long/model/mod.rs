@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `PROPTEST_CASES` | 150; 300 for fetches; 100 for compaction | number of random scripts, which shrink on failure |
 //! | `THALWEG_SOAK_SECONDS` | 2 | how long to run the longer scripts |
-//! | `THALWEG_SOAK_SEED` | | reruns only the script with this seed |
+//! | `THALWEG_TEST_SEED` | 1 | the seed of the first of those scripts |
 //!
 //! A failing script is printed. It does not capture the timing of background threads, so a failure that depends on them
 //! may need several runs to reproduce.

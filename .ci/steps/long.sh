@@ -1,0 +1,75 @@
+# shellcheck shell=bash
+# The steps of a long run, most of which need a build of their own, and those of a release.
+
+# Long. The library's whole suite again, with what Windows has: files by their paths, and no maps. When it is asked for without
+# THALWEG_LONG, the searches run their samples.
+portable() {
+    local -x CARGO_TARGET_DIR=$target_dir/portable RUSTFLAGS="--cfg thalweg_portable" THALWEG_FULL=$long
+    cargo build "${shared[@]}" --profile test --example quickstart --example graceful_shutdown # tests start them
+    # `server` runs in the step `tests`. `loom` does not use the file layer.
+    local suites
+    suites=$(targets test thalweg thalweg-long-tests | grep -vxE -- '--test=(server|loom)')
+    # shellcheck disable=SC2086 # a list of arguments
+    run_tests cargo test "${shared[@]}" --no-fail-fast --lib $suites
+    run_tests cargo test "${shared[@]}" --doc
+}
+
+# Long. The README's commands exactly as a user runs them: with the default features, no optimisation, and samples of the searches.
+default_features() {
+    local -x CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' THALWEG_FULL='' THALWEG_LONG=''
+    (cd "$scratch" && cargo run -p thalweg-quickstart --example quickstart --manifest-path "$root/Cargo.toml")
+    run_tests cargo test
+    run_tests cargo test-slow
+}
+
+# Long. The comparison with other engines.
+peers() {
+    has_c_compiler || return 0
+    CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' run_tests cargo test --locked --package thalweg-peers
+}
+
+# Long. The simulation, or the focused test that a fault names, must find each planted fault.
+controls() {
+    has_python || return 0
+    RUSTC_WORKSPACE_WRAPPER='' python3 tests/long/simulation/controls
+}
+
+# Long. The same for the build that applications have.
+release_instructions() {
+    has_valgrind || return 0
+    RUSTC_WORKSPACE_WRAPPER='' cargo bench --locked --package thalweg-instructions
+}
+
+# Long. The library is type-checked for macOS and Windows, and with THALWEG_LONG also its tests and examples, and macOS on Intel.
+systems() {
+    RUSTC_WORKSPACE_WRAPPER='' nice -n $niceness .ci/systems "$scratch"
+}
+
+# Long. A small test as a Windows program.
+wine() {
+    RUSTC_WORKSPACE_WRAPPER='' .ci/wine "$scratch"
+}
+
+# Long. The same test on 64-bit ARM, in an emulator.
+arm() {
+    RUSTC_WORKSPACE_WRAPPER='' .ci/cross arm
+}
+
+# Long. The same test and the unit tests of the system calls, with the C library of Alpine Linux.
+musl() {
+    RUSTC_WORKSPACE_WRAPPER='' .ci/cross musl
+}
+
+# Release. These tests depend on timing or take minutes, so they run when all rows have ended.
+idle_machine() {
+    has_c_compiler || return 0
+    local -x RUST_TEST_THREADS=1
+    THALWEG_KAFKA_GROUPS=1 run_tests filtered_tests --test=kafka live_kafka_reproduces_recorded_group_transcripts
+    run_tests cargo test "${shared[@]}" --test=cluster -- --ignored queues::soak:: queues::failover:: timeouts::
+    grep -q ' 4 passed' "$scratch/tests"
+}
+
+# Release. The library's present source must have had enough search.
+searched() {
+    .ci/search --check
+}
