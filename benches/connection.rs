@@ -21,7 +21,7 @@ use thalweg::{Broker, Durability};
 const JOB: [u8; 100] = [7; 100];
 
 /// Tells a child process to connect to this directory.
-const CHILD: &str = "THALWEG_BENCH_CONNECT";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 fn main() {
     match env::var_os(CHILD) {

@@ -21,7 +21,7 @@ use thalweg::{Broker, Durability};
 const JOB: [u8; 100] = [7; 100];
 
 /// Tells a child process to measure memory. Its value is the number of jobs, negative for jobs without keys.
-const CHILD: &str = "THALWEG_BENCH_JOBS";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 fn main() {
     match env::var(CHILD) {

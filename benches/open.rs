@@ -24,7 +24,7 @@ use support::log::{Log, os};
 use support::{Group, Sample, directory, size};
 
 /// The environment variable that passes the data directory to the child process that will be killed.
-const CHILD: &str = "THALWEG_BENCH_OPEN_CHILD";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 /// The number of MB that the child appends before it reports that it is ready to be killed.
 const CHILD_MB: usize = 32;
 

@@ -30,7 +30,7 @@ use thalweg::Broker;
 use thalweg::queue::{Delivery, End, JobState, PushAck, Queue};
 
 /// Tells the child process the number of failing jobs and its directory.
-const CHILD: &str = "THALWEG_BENCH_OUTAGE";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 const TICK: Duration = Duration::from_millis(1);
 const JOB_BYTES: usize = 100;
@@ -42,10 +42,10 @@ fn main() {
     }
 }
 
-/// The workers never block, so by default they leave one core to the pushes and their syncs.
+/// The workers never block, so they leave one core to the pushes and their syncs.
 fn workers() -> usize {
     let cores = thread::available_parallelism().unwrap().get();
-    env::var("THALWEG_BENCH_WORKERS").map_or((cores - 1).clamp(1, 4), |count| count.parse().unwrap())
+    (cores - 1).clamp(1, 4)
 }
 
 fn measure(count: usize) {

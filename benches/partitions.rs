@@ -1,8 +1,8 @@
 //! The cost of many partitions: the time to create, append to, close and open them, and their memory, file handles and
 //! maps.
 //!
-//! Criterion measures each step with 20 partitions. All steps then run once with `THALWEG_BENCH_PARTITIONS` partitions
-//! (10,000 by default), to report memory, file handles and maps. The process limits are not changed. In that run, the
+//! Criterion measures each step with 20 partitions. All steps then run once with 10,000 partitions,
+//! to report memory, file handles and maps. The process limits are not changed. In that run, the
 //! steps after the close use a fresh process, so that earlier allocations do not distort its memory use.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
@@ -24,7 +24,7 @@ use support::log::os;
 use support::{Group, directory, resident, size};
 
 /// The environment variable that passes the data directory to the second process.
-const CHILD_DIRECTORY: &str = "THALWEG_BENCH_PARTITIONS_SECOND";
+const CHILD_DIRECTORY: &str = "THALWEG_CHILD_DIRECTORY";
 
 const STEPS: [&str; 8] = [
     "create",
@@ -49,10 +49,7 @@ fn main() {
 
 /// Returns the number of partitions for the run that measures memory.
 fn partition_count() -> i32 {
-    let partition_count = env::var("THALWEG_BENCH_PARTITIONS");
-    partition_count.map_or(size(10_000, 2), |partition_count| {
-        partition_count.parse().expect("THALWEG_BENCH_PARTITIONS must be a number")
-    })
+    size(10_000, 2)
 }
 
 fn partitions(criterion: &mut Criterion) {

@@ -12,7 +12,7 @@
 //!   from then until the worker has the job, or 0 if it has the job earlier. `bare` appends to a file, syncs it, and
 //!   wakes a thread. It needs two idle cores.
 //! - `open`: the time to open a broker whose group has a million unfinished records, alternating with finished ones.
-//!   `THALWEG_BENCH_QUEUE` overrides that number. `bare` is a broker with the same records and no group. The group's
+//!   `bare` is a broker with the same records and no group. The group's
 //!   memory and disk use are printed afterwards.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
@@ -286,11 +286,10 @@ fn delivery_latency(count: usize, append: &dyn Fn(), wait: &(dyn Fn(usize) + Syn
 }
 
 /// The environment variable that makes the process measure memory use. That needs a fresh process.
-const CHILD: &str = "THALWEG_BENCH_QUEUE_CHILD";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 fn open(criterion: &mut Criterion) {
-    let requested = env::var("THALWEG_BENCH_QUEUE").ok().map(|count| count.parse().unwrap());
-    let count = requested.unwrap_or_else(|| size(1_000_000, 100));
+    let count = size(1_000_000, 100);
     let directory = directory();
     let prepared = |name: &str, has_group: bool| {
         let directory = directory.path().join(name);

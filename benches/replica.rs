@@ -1,7 +1,7 @@
 //! What a replica in S3 costs, against a real server on loopback.
 //!
 //! `cargo bench -p thalweg-benches --features s3 --bench replica`. It needs `minio`, or its path in `THALWEG_MINIO`.
-//! `THALWEG_BENCH_STORE` is the directory for the server's files. The default is `/dev/shm`, so that its writes do not reach the
+//! The server's files are in `/dev/shm`, so that its writes do not reach the
 //! broker's disk. `THALWEG_BENCH_GIB` is the size of the restore, and measures nothing else.
 //! `THALWEG_BENCH_LINK=1` measures only a slow link, which takes 20 minutes.
 
@@ -34,8 +34,7 @@ const PUSHERS: u32 = 8;
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn main() {
-    let store = std::env::var_os("THALWEG_BENCH_STORE").unwrap_or("/dev/shm".into());
-    let store = tempfile::tempdir_in(store).or_else(|_| tempfile::tempdir()).unwrap();
+    let store = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let Some(minio) = Minio::start(store.path()) else { return };
     if let Ok(gib) = std::env::var("THALWEG_BENCH_GIB") {
         return restore(&minio, gib.parse::<u64>().unwrap() << 30);

@@ -19,8 +19,8 @@ use support::log::os;
 use support::{directory, flush_page_cache, size};
 
 /// The environment variables that pass the case and the data directory to the process that is killed.
-const CHILD_CASE: &str = "THALWEG_BENCH_RESTART_CASE";
-const CHILD_DIRECTORY: &str = "THALWEG_BENCH_RESTART_DIRECTORY";
+const CHILD_CASE: &str = "THALWEG_CHILD_CASE";
+const CHILD_DIRECTORY: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// The position of the number of flushes in a block device's `stat` file.
 const FLUSHES_FIELD: usize = 15;

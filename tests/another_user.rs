@@ -13,7 +13,7 @@ use std::process::Command;
 
 use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition};
 
-const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY_OF_ANOTHER";
+const DIRECTORY: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// The uid of `nobody`, a user that owns no files.
 const OTHER_UID: u32 = 65534;

@@ -213,7 +213,7 @@ fn broker_keeps_working_after_setuid() {
     let _guard = lock_process();
     // The child starts threads. That needs a lock of the standard library, which the test harness takes when it starts
     // another test, so this test runs in a process of its own.
-    const IS_ALONE: &str = "THALWEG_TEST_OWN_PROCESS";
+    const IS_ALONE: &str = "THALWEG_CHILD_TEST";
     if std::env::var_os(IS_ALONE).is_none() {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "broker_keeps_working_after_setuid", "--nocapture"]).env(IS_ALONE, "1");

@@ -19,10 +19,10 @@ use thalweg::{
     ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
-const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// Names the emulator that runs this program, if the kernel cannot start it directly.
-const EMULATOR: &str = "THALWEG_TEST_EMULATOR";
+const EMULATOR: &str = "THALWEG_CHILD_EMULATOR";
 
 fn this_program() -> Command {
     let program = env::current_exe().unwrap();

@@ -2,7 +2,7 @@
 //! killed, frozen and disconnected. At the end, every acknowledged record must be on the cluster exactly once and in
 //! order, and no mirror may have stopped with an error.
 //!
-//! The test runs for `THALWEG_SOAK` seconds, or for ten minutes with `THALWEG_LONG`. Otherwise it is skipped. A failed
+//! The test runs for `THALWEG_SOAK_SECONDS` seconds, or for ten minutes with `THALWEG_LONG`. Otherwise it is skipped. A failed
 //! run keeps its directories.
 
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
@@ -28,11 +28,11 @@ fn sleep_up_to(ms_max: u64, rng: &mut Random) {
     std::thread::sleep(Duration::from_millis(rng.below_u64(ms_max)));
 }
 
-const CHILD: &str = "THALWEG_SOAK_CHILD";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 fn seconds() -> Option<u64> {
     let long = std::env::var_os("THALWEG_LONG").filter(|long| !long.is_empty()).map(|_| 600);
-    std::env::var("THALWEG_SOAK").ok().map(|seconds| seconds.parse().unwrap()).or(long)
+    std::env::var("THALWEG_SOAK_SECONDS").ok().map(|seconds| seconds.parse().unwrap()).or(long)
 }
 
 /// The child process. It sends `life number` records until it is killed, and prints each acknowledged number. `life`

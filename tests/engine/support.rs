@@ -449,7 +449,7 @@ pub(crate) fn values_before_error(partition: &Partition) -> (BTreeMap<i64, Strin
 /// passes there, and returns false. Tests that measure the memory of the whole process need this isolation.
 #[cfg(target_os = "linux")]
 pub(crate) fn enter_own_process(name: &str) -> bool {
-    const CHILD: &str = "THALWEG_TEST_OWN_PROCESS";
+    const CHILD: &str = "THALWEG_CHILD_TEST";
     if std::env::var_os(CHILD).is_some() {
         return true;
     }

@@ -20,7 +20,7 @@ use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 use crate::small::{FileSystem, SmallFileSystem};
 
 /// Makes the test binary act as the child. The value is the first job id and the data directory.
-const CHILD: &str = "THALWEG_SOAK_CHILD";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// The reserve, the limit of superseded share state, and the small files.
 const FLOOR: u64 = 5 << 20;

@@ -4,8 +4,7 @@
 #   adopt.sh LOGS DATA_DIR PORT [KEY=VALUE...]      (stop: broker.sh stop DATA_DIR)
 # A new broker creates the topics and stops. Its files are then replaced and it is
 # restarted. Every file is copied except partition.metadata, because the broker
-# assigns the topic ID. THALWEG_KAFKA_RECOVER=1 removes the clean shutdown marker,
-# so that the broker recovers every segment.
+# assigns the topic ID.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/common.sh"
@@ -47,5 +46,4 @@ for dir in "$logs"/*-[0-9]*/; do
 done
 # These files describe the empty partitions, so they are now stale.
 rm -f "$data"/logs/{recovery-point-offset-checkpoint,replication-offset-checkpoint,log-start-offset-checkpoint}
-[ "${THALWEG_KAFKA_RECOVER:-0}" = 0 ] || rm -f "$data/logs/.kafka_cleanshutdown"
 "$here/broker.sh" start "$data" "$port" log.retention.ms=-1 "$@"

@@ -6,7 +6,7 @@ use std::process::Command;
 include!(concat!(env!("OUT_DIR"), "/programs.rs"));
 
 /// Names the program that this process runs instead of the test.
-const PROGRAM: &str = "THALWEG_MANUAL_PROGRAM";
+const PROGRAM: &str = "THALWEG_CHILD_CASE";
 
 /// What each run of a program must print.
 const EXPECTED: [(&str, &str); 9] = [

@@ -35,8 +35,8 @@ use thalweg::{Broker, Durability, FetchOptions, Fetched, Offset, Partition, Prod
 use thalweg::{TopicConfig, TopicPartition};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-const CASE: &str = "THALWEG_TEST_CASE";
-const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY";
+const CASE: &str = "THALWEG_CHILD_CASE";
+const DIRECTORY: &str = "THALWEG_CHILD_DIRECTORY";
 
 #[test]
 fn fetch_of_available_records_makes_no_system_call() {

@@ -11,3 +11,4 @@ mod names;
 mod promises;
 mod releases;
 mod suites;
+mod variables;

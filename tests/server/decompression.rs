@@ -18,7 +18,7 @@ const CLIENTS: usize = 16;
 const BATCH_MIB: usize = 40;
 
 /// The variable that gives the child process the path of the batch.
-const BATCH_FILE: &str = "THALWEG_TEST_BATCH_FILE";
+const BATCH_FILE: &str = "THALWEG_CHILD_FILE";
 
 /// Returns one zstd batch with [`BATCH_MIB`] records of 1 MiB each.
 fn compressed_batch() -> Vec<u8> {

@@ -15,8 +15,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The variables that make this test binary play a role, in a directory.
-const ROLE: &str = "THALWEG_TEST_ROLE";
-const ROOT: &str = "THALWEG_TEST_ROOT";
+const ROLE: &str = "THALWEG_CHILD_CASE";
+const ROOT: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// A timeout that a passing test never reaches.
 const LONG: Duration = Duration::from_secs(60);

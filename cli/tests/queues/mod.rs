@@ -136,7 +136,7 @@ fn list_keeps_the_rows_of_share_groups_that_are_not_queues() {
 fn killed_application_runs_no_job_and_is_shown_as_a_problem() {
     use crate::ui::client::Ui;
 
-    const DIRECTORY: &str = "THALWEG_TEST_KILLED_DIRECTORY";
+    const DIRECTORY: &str = "THALWEG_CHILD_DIRECTORY";
     if let Some(path) = std::env::var_os(DIRECTORY) {
         let broker = Broker::open(&path).unwrap();
         let _job = broker.queue("mails").unwrap().take(HOUR).unwrap().unwrap();

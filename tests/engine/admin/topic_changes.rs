@@ -365,7 +365,7 @@ fn empty_topic_directories_written_by_kafka_are_imported_on_open() {
 fn compressed_batch_stays_readable_after_max_message_bytes_is_lowered() {
     let codec = thalweg::Compression::Gzip;
     if !codec.is_supported() {
-        return;
+        return crate::search_size::skip("this build lacks gzip");
     }
     let store = TestDir::new();
     let large = 4 << 20;

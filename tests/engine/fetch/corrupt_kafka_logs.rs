@@ -1,6 +1,6 @@
 //! Fetches of corrupted copies of Kafka's transactional logs, at both isolation levels.
 //!
-//! `THALWEG_TEST_SEED` and `THALWEG_TEST_ROUNDS` set the seed and the length of the randomized test.
+//! `THALWEG_TEST_SEED` sets the seed of the randomized test.
 
 #![cfg(target_os = "linux")]
 
@@ -55,8 +55,7 @@ fn mutate_batch(path: &Path, rng: &mut Random) {
         return;
     }
     let (at, size) = positions[rng.below(positions.len())];
-    // Offset errors mask all other errors, so `THALWEG_TEST_KEEP_OFFSETS` turns offset mutations off.
-    let is_last = content.len() <= at + size || std::env::var("THALWEG_TEST_KEEP_OFFSETS").is_ok();
+    let is_last = content.len() <= at + size;
     match rng.below(7) {
         3 if is_last => {}                                         // has its own test below
         0 => content[at + 22] ^= 0x10,                             // transactional
@@ -141,7 +140,7 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
 #[test]
 fn mmap_and_pread_modes_read_corrupt_kafka_logs_identically() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(2, 15), |rounds| rounds.parse().unwrap());
+    let rounds = search_size(2, 15);
     let (done, is_done) = channel();
     std::thread::spawn(move || {
         let mut rng = Random(seed * 7919 + 999);

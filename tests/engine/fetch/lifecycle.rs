@@ -363,7 +363,7 @@ fn delete_records_fails_only_fetches_waiting_below_new_log_start() {
 /// Covers an exit with and without closing the broker.
 #[test]
 fn process_exits_cleanly_while_segments_are_being_unmapped() {
-    if let Ok(path) = std::env::var("THALWEG_TEST_EXIT") {
+    if let Ok(path) = std::env::var("THALWEG_CHILD_DIRECTORY") {
         let broker = Broker::open(&path).unwrap();
         broker.create_topic("t", 1, fast().segment_bytes(32 << 20)).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -378,7 +378,7 @@ fn process_exits_cleanly_while_segments_are_being_unmapped() {
         static HELD: Mutex<Vec<thalweg::Fetched>> = Mutex::new(Vec::new());
         HELD.lock().unwrap().extend(held.iter().take(1).cloned()); // never dropped
         drop(held);
-        if std::env::var("THALWEG_TEST_CLOSE").is_ok() {
+        if std::env::var("THALWEG_CHILD_CASE").is_ok() {
             broker.close().unwrap();
         } else {
             std::mem::forget(broker);
@@ -394,9 +394,9 @@ fn process_exits_cleanly_while_segments_are_being_unmapped() {
                 "fetch::lifecycle::process_exits_cleanly_while_segments_are_being_unmapped",
                 "--nocapture",
             ])
-            .env("THALWEG_TEST_EXIT", dir.path());
+            .env("THALWEG_CHILD_DIRECTORY", dir.path());
         if close {
-            command.env("THALWEG_TEST_CLOSE", "1");
+            command.env("THALWEG_CHILD_CASE", "1");
         }
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(17), "{output:?}");

@@ -1,6 +1,6 @@
 //! Fetches of malformed batches, most of which have a valid checksum.
 //!
-//! `THALWEG_TEST_SEED` and `THALWEG_TEST_ROUNDS` set the seed and the length of the randomized tests.
+//! `THALWEG_TEST_SEED` sets the seed of the randomized tests.
 
 #![cfg(target_os = "linux")]
 
@@ -298,8 +298,8 @@ fn malformed_record_headers_are_detected_even_in_record_below_fetch_offset() {
 #[test]
 fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(5, 15), |rounds| rounds.parse().unwrap());
-    let step = std::env::var("THALWEG_TEST_STEP").map_or(5, |step| step.parse().unwrap());
+    let rounds = search_size(5, 15);
+    let step = 5;
     let mut rng = Random(seed * 7919 + 12345);
     let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
     for compression in codecs.into_iter().filter(|codec| codec.is_supported()) {
@@ -346,7 +346,7 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
 #[test]
 fn read_apis_agree_on_randomly_corrupted_files() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(8, 25), |rounds| rounds.parse().unwrap());
+    let rounds = search_size(8, 25);
     let mut rng = Random(seed * 7919 + 54321);
     for round in 0..rounds {
         let (dir, log) = create_log([Compression::None, Compression::Lz4][round % 2], 6);

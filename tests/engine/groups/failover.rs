@@ -60,7 +60,7 @@ fn partitions_of_departed_member_are_reassigned_immediately() {
 }
 
 /// The environment variable that gives the child process its data directory.
-const CHILD: &str = "THALWEG_TEST_TAKEOVER_DIRECTORY";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 /// Kafka has to wait for the sessions of dead members to expire. Here members die with the broker, so the next open
 /// knows that they are gone.

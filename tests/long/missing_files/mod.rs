@@ -3,8 +3,7 @@
 //! The oracle is an intact copy. While the item is away, every answer must equal the oracle's or be an error, and the broker does
 //! its housekeeping, accepts what it can, and runs jobs. After the item is put back, nothing may be missing.
 //!
-//! `THALWEG_LONG` runs the whole table, `THALWEG_FULL` every fifth row, and the default a sample. `THALWEG_ITEM` selects all
-//! rows whose name contains its value.
+//! `THALWEG_LONG` runs the whole table, `THALWEG_FULL` every fifth row, and the default a sample.
 
 mod answers;
 mod damage;
@@ -115,17 +114,14 @@ fn check_every_item(ending: Ending) {
     let expected = run(&fixture, None);
     assert_eq!((&expected.problems, expected.first_run.first_error()), (&Vec::new(), None));
     assert_eq!(expected.jobs, fixture::JOBS_TO_RUN);
-    let (items, only) = (Item::all_in(fixture.path()), std::env::var("THALWEG_ITEM").ok());
+    let items = Item::all_in(fixture.path());
     let rows = items.iter().flat_map(|item| Damage::ALL.iter().map(move |damage| (item, *damage)));
-    let stride =
-        if only.is_some() || crate::search_size::is_long_search() { 1 } else { crate::search_size::search_size(97, 5) };
+    let stride = if crate::search_size::is_long_search() { 1 } else { crate::search_size::search_size(97, 5) };
     let mut failures = Vec::new();
     for (item, damage) in rows.filter(|(item, damage)| !item.is_empty || *damage != Damage::Empty).step_by(stride) {
         let row = format!("{} {damage:?}", item.path.display());
-        if only.as_ref().is_none_or(|only| row.contains(only)) {
-            let problems = problems(run(&fixture, Some((item, damage))), &expected, item);
-            failures.extend(problems.iter().take(3).map(|problem| format!("{row}: {problem}")));
-        }
+        let problems = problems(run(&fixture, Some((item, damage))), &expected, item);
+        failures.extend(problems.iter().take(3).map(|problem| format!("{row}: {problem}")));
     }
     assert!(failures.is_empty(), "{ending:?}, {} items:\n{}", items.len(), failures.join("\n"));
 }

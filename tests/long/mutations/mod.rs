@@ -23,7 +23,7 @@ use mutation::{Coverage, is_root};
 use thalweg::OnCorruption;
 
 /// Is set in the child process that runs the search.
-const CHILD: &str = "THALWEG_TEST_MUTATIONS_CHILD";
+const CHILD: &str = "THALWEG_CHILD_CASE";
 
 /// Runs the search in a child process, because it fails on a panic in any thread, and other searches panic on purpose.
 ///

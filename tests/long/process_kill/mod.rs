@@ -42,8 +42,8 @@ const WORKERS: u64 = 3;
 /// but no new situations.
 const KILL_DELAY_MAX_US: [u64; 2] = [20_000, 8000];
 
-const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
-const RUN: &str = "THALWEG_TEST_CHILD_RUN";
+const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
+const RUN: &str = "THALWEG_CHILD_CASE";
 const SEED: &str = "THALWEG_TEST_SEED";
 
 /// Defends D3.

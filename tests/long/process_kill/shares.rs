@@ -15,7 +15,7 @@ use super::{has_aborted, was_killed};
 use crate::random::Random;
 use crate::search_size::search_size;
 
-pub(crate) const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
+pub(crate) const CHILD: &str = "THALWEG_CHILD_DIRECTORY";
 
 fn pool(broker: &Broker, limit: i32) -> Deliveries {
     let config = ShareConsumerConfig::new().group_id("g").share_delivery_count_limit(limit);
