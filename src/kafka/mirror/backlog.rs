@@ -181,7 +181,7 @@ impl ReplicationBacklog {
 
     /// Durably commits the mirror's positions and its topic pattern to its local group. The pattern keeps other mirrors from
     /// deleting records of matching topics that this mirror has not seen yet.
-    pub(super) fn try_commit(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
+    fn try_commit(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
         let now = engine.clock.instant();
         if config.is_from_cluster || self.last_committed_at.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
             return Ok(());

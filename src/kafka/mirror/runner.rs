@@ -103,8 +103,7 @@ const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration
 ///
 /// A mirror that no longer runs retains its records until its group is deleted, or expires after `offsets.retention.minutes`. This also
 /// applies to the old group after a change of address or id: delete it once the new mirror runs. A mirror whose group is missing counts
-/// `lost` from its checkpoint on the cluster, so it can count the same gap twice. It also copies the replicated records that are still in
-/// their topic and by now too old for their target to `dlq.mirror`, because it cannot tell whether they have arrived in time.
+/// `lost` from its checkpoint on the cluster, so it can count the same gap twice.
 ///
 /// # Local copies of a cluster's topics
 ///

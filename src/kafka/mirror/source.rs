@@ -36,6 +36,9 @@ pub(super) const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
 /// record that exceeds the cluster's limit by more is dead-lettered.
 const MAX_WAIT_FOR_FUTURE_TIMESTAMP_MS: i64 = 24 * 3600 * 1000;
 
+/// Separates a checkpoint from the withheld records below it. Earlier releases ignore what follows.
+const WITHHELD_SEPARATOR: &str = " ; ";
+
 /// The constraints that a target topic places on records.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TargetTopicConstraints {
@@ -100,11 +103,6 @@ impl SourcePartition {
     /// Returns whether the local log still has records that were replicated.
     pub(super) fn has_replicated_records(&self) -> bool {
         self.partition.log_start().is_ok_and(|start| start < self.replicated_end_offset)
-    }
-
-    /// Returns whether a record that the cluster has not committed yet is withheld.
-    pub(super) fn has_uncommitted_withheld_records(&self) -> bool {
-        self.withheld.as_ref().is_some_and(|withheld| self.replicated_end_offset < withheld.offsets.end)
     }
 
     /// Adopts the settings of the target topic, or `None` if they could not be read.
@@ -281,18 +279,16 @@ impl MirrorSource {
         let stop_offset = partition.last_stable_offset()?;
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
+        // The group also knows which of them have been copied since, but it may be new, or have lost commits.
+        let text = self.checkpoints.get(&key).filter(|_| backlog.offset_in(partition) < checkpoint);
+        let in_checkpoint =
+            text.and_then(|text| WithheldRecords::from_metadata(text.split_once(WITHHELD_SEPARATOR)?.1));
         // The later ones are assessed when they are sent.
-        let mut withheld = backlog.withheld_records_of(partition).and_then(|mut withheld| {
+        let withheld = in_checkpoint.or_else(|| backlog.withheld_records_of(partition)).and_then(|mut withheld| {
             partition.report_evicted(withheld.offsets.clone());
             withheld.offsets = withheld.offsets.start.max(start)..withheld.offsets.end.min(checkpoint);
             (!withheld.offsets.is_empty()).then_some(withheld)
         });
-        // The group may be new, or have lost commits. It then cannot tell whether an earlier run has copied what it had to.
-        let unaccounted = backlog.offset_in(partition).max(start)..checkpoint;
-        if !unaccounted.is_empty() {
-            WithheldRecords::add(&mut withheld, unaccounted.start, None);
-            WithheldRecords::add(&mut withheld, unaccounted.end - 1, None);
-        }
         let source = SourcePartition {
             partition: Arc::clone(partition),
             target: TopicPartition::new(target, partition.name().partition()),
@@ -401,7 +397,11 @@ impl MirrorSource {
             self.partitions.values().filter(|part| part.replicated_end_offset < part.sent_end_offset);
         let checkpoint = |part: &SourcePartition| {
             part.partition.sync_to(part.sent_end_offset)?;
-            Ok((part.checkpoint_key.clone(), format_checkpoint(part.sent_end_offset, part.last_sent_record)))
+            let mut text = format_checkpoint(part.sent_end_offset, part.last_sent_record);
+            if let Some(withheld) = &part.withheld {
+                text = text + WITHHELD_SEPARATOR + &withheld.to_metadata();
+            }
+            Ok((part.checkpoint_key.clone(), text))
         };
         advanced_partitions.map(checkpoint).collect()
     }
@@ -469,6 +469,7 @@ mod tests {
     fn checkpoint_parses_with_or_without_record_checksum() {
         assert_eq!(parse_checkpoint("12 10 00ff00ff"), (12, Some(RecordFingerprint { offset: 10, crc: 0x00ff_00ff })));
         assert_eq!(parse_checkpoint("12"), (12, None));
+        assert_eq!(parse_checkpoint("12 ; assessed 9 -1"), (12, None));
         assert_eq!(parse_checkpoint("x"), (0, None));
     }
 }

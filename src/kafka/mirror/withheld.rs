@@ -1,10 +1,8 @@
 //! Replicated records that must be checked before the mirror deletes them, because their target may not have kept them.
 //!
-//! They were sent by a run or a migration that deleted nothing and so made no copies, while the target's settings were unknown, by
-//! release 0.1.7, or after the last commit of the mirror's group.
-//!
-//! The mirror copies those that are too old to its dead-letter topic before it deletes anything after them. Until then, the metadata of
-//! its commit has their offsets, in the format of release 0.1.7.
+//! They were sent by a run or a migration that deleted nothing and so made no copies, while the target's settings were unknown, or by release 0.1.7.
+//! The mirror copies those that are too old to its dead-letter topic before it deletes anything after them. Until then, the checkpoint on
+//! the cluster and the metadata of the local commit have their offsets, in the format of release 0.1.7.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -155,8 +155,20 @@ fn record_is_copied_although_the_group_of_the_run_that_sent_it_is_gone() {
     setup.mirror(&["--keep", "--id", "m"]);
     let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
     setup.change_directory(|broker| broker.delete_group(&group).unwrap());
+    setup.alter_target(&[UNLIMITED]); // too late for these records
     assert_one_warning(&setup.mirror(&["--id", "m"]), &["offsets 1 to 2", "dlq.mirror"]);
     assert_eq!((setup.local_start(), setup.copied_offsets(), setup.target_end()), (4, vec![1, 2], 5));
+}
+
+#[test]
+fn new_group_repeats_no_copy_of_a_record_that_a_reader_still_holds() {
+    let setup = Setup::new(&MIXED_AGES, &[WEEK]);
+    setup.change_directory(|broker| broker.alter_group_offsets("slow", &[(partition("t"), 0.into())]).unwrap());
+    setup.mirror(&["--id", "m"]);
+    let group = format!("thalweg-mirror-m@{}", setup.cluster.bootstrap_servers());
+    setup.change_directory(|broker| broker.delete_group(&group).unwrap());
+    assert_eq!(setup.mirror(&["--id", "m"]), [""; 0]);
+    assert_eq!((setup.local_start(), setup.copied_offsets()), (0, vec![1, 2]));
 }
 
 /// Fails each write to the log of the groups' offsets.
@@ -173,17 +185,16 @@ impl Observer for FailingOffsets {
 }
 
 #[test]
-fn old_record_is_not_replicated_while_the_mirror_cannot_store_that_it_needs_a_copy() {
+fn record_is_copied_although_the_run_that_sent_it_could_not_commit_locally() {
     let (setup, disk) = (Setup::new(&MIXED_AGES, &[WEEK]), SimulatedDisk::new());
     let broker = disk.open_broker_with_threads(setup.dir.path(), BrokerConfig::new()).unwrap();
     let mirror =
         broker.mirror(MirrorConfig::new(setup.cluster.bootstrap_servers()).retain_until_mirrored(false)).unwrap();
     disk.set_observer(Some(Arc::new(FailingOffsets(disk.clone()))));
     let ended = with_running_mirror(&mirror, |_| {
-        eventually(|| mirror.stats().failure.is_some() || 0 < mirror.stats().records_mirrored());
+        eventually(|| mirror.stats().records_mirrored() == 4);
     });
     ended.unwrap();
-    assert_eq!(mirror.stats().records_mirrored(), 0);
     drop((mirror, broker));
     disk.set_observer(None);
 

@@ -26,16 +26,6 @@ impl Mirror {
         self.commit_positions(source);
     }
 
-    /// Durably stores which records of the open transaction are withheld. Without that, a later run would delete them unchecked.
-    pub(super) fn store_withheld_records(&self, source: &MirrorSource) -> Result<()> {
-        if !source.partitions.values().any(SourcePartition::has_uncommitted_withheld_records) {
-            return Ok(());
-        }
-        let mut backlog = self.backlog.lock();
-        backlog.update_positions(source);
-        backlog.try_commit(&self.engine, &self.config)
-    }
-
     fn commit_positions(&self, source: &MirrorSource) {
         let mut backlog = self.backlog.lock();
         backlog.update_positions(source);

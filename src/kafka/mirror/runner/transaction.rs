@@ -55,7 +55,6 @@ impl Mirror {
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
             self.expiring.lock().sync_copies().map_err(ClusterFailure::Transient)?;
-            self.store_withheld_records(source).map_err(ClusterFailure::Transient)?;
             let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
             session.commit(&checkpoints, |connection_error| {
                 if next_maintenance <= self.now() {
