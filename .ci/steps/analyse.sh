@@ -9,8 +9,8 @@ format() {
 # This also checks that the engine uses nothing that a simulation cannot replay.
 clippy() {
     has_component clippy || return 0
-    cargo_with_clippy check --all-targets
-    cargo_with_clippy check "${slow_suites[@]}" # --all-targets omits them
+    cargo_with_clippy check --keep-going --all-targets
+    cargo_with_clippy check --keep-going "${slow_suites[@]}" # --all-targets omits them
 }
 
 cargo_with_clippy() { # COMMAND ARGUMENT...

@@ -64,6 +64,12 @@ fn release_run_repeats_only_the_steps_that_have_not_passed_on_its_commit() {
 }
 
 #[test]
+fn run_fails_if_the_shell_of_a_step_is_killed() {
+    let (has_passed, summary) = run_gate(false, "", "kill -TERM 0");
+    assert!(!has_passed && summary.ends_with("FAILED in: wine, which has not finished\n"), "{summary}");
+}
+
+#[test]
 fn workflow_runs_every_ordinary_step() {
     let (_, help) = Gate::new("", "").run(false, "--help");
     let workflow = fs::read_to_string(Path::new(ROOT).join(".github/workflows/test.yml")).unwrap();
