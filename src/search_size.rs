@@ -25,7 +25,7 @@ pub(crate) fn search_size<T>(sample: T, full: T) -> T {
 }
 
 /// Says that a test cannot run here. The gate counts these lines.
-#[expect(clippy::print_stdout, reason = "this is the output of a test")]
+#[allow(clippy::print_stdout, reason = "this is the output of a test")]
 pub(crate) fn skip(reason: &str) {
     println!("skipped: {reason}");
 }

@@ -163,7 +163,7 @@ impl BatchBuilder {
     pub(crate) fn zero_spare_capacity(&mut self, len: usize) {
         let spare = self.uncompressed.get_mut(self.len..).unwrap_or_default();
         let len = len.min(spare.len());
-        spare[..len].fill(0);
+        spare.split_at_mut(len).0.fill(0);
     }
 
     /// Returns the capacity of the uncompressed buffer in bytes.

@@ -230,6 +230,8 @@ impl Jobs {
         let Some((end, wait)) = self.required_delay(job, now).filter(|(end, _)| job.hurried < Some(*end)) else {
             return;
         };
-        assert!(end.time + wait <= now.time + Duration::from_millis(1), "job#{number} starts again before {wait:?}");
+        // Times are whole milliseconds, and a new process rounds once more when it converts the stored one.
+        let rounding = Duration::from_millis(if end < self.process_start { 2 } else { 1 });
+        assert!(end.time + wait <= now.time + rounding, "job#{number} starts again before {wait:?}");
     }
 }
