@@ -32,8 +32,8 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
     ),
     (truncate_torn_log, &[SyncPoint::LeaderEpochs, SyncPoint::LeaderEpochsName]),
     (import_directories, &[]),
-    (kill_with_unsynced_record, &[SyncPoint::RecoveredSegment]),
-    (kill_with_unsynced_segment_name, &[SyncPoint::RecoveredNames]),
+    (|skipped_sync| kill_with_unsynced_record(skipped_sync, 0), &[SyncPoint::RecoveredSegment]),
+    (|skipped_sync| kill_with_unsynced_record(skipped_sync, 1), &[SyncPoint::RecoveredNames]),
     (create_topic, &[SyncPoint::PartitionName]),
     (create_partitions, &[SyncPoint::PartitionFileName]),
     (delete_topic, &[SyncPoint::PartitionRenamed]),
@@ -197,8 +197,9 @@ fn import_directories(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
     })
 }
 
-/// Kills a process with an unsynced record. Once the next process has exposed that record, it must be durable.
-fn kill_with_unsynced_record(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+/// Kills a process with an unsynced record, which follows `full_segments` durable ones. Once the next process has exposed that record,
+/// it must be durable, and so must the name of its segment.
+fn kill_with_unsynced_record(skipped_sync: Option<SyncPoint>, full_segments: usize) -> Result<(), String> {
     const SEGMENT: usize = 1000;
     let scenario = Scenario::begin(skipped_sync);
     let broker = scenario.open();
@@ -206,6 +207,7 @@ fn kill_with_unsynced_record(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     broker.create_topic("t", 1, config().internal_segment_bytes(SEGMENT as u64)).unwrap();
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_millis(5))).unwrap();
     let value = "a".repeat(SEGMENT - OVERHEAD);
+    (0..full_segments).try_for_each(|_| send(&broker, &value).map(drop))?;
     producer.send(ProducerRecord::new("t", &value)).unwrap().detach();
     scenario.disk.clock().advance(Duration::from_millis(20));
     Background::of(&broker).run_timers();
@@ -214,30 +216,10 @@ fn kill_with_unsynced_record(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     scenario.disk.restart();
     let broker = scenario.open();
     let found = read(&broker)?;
-    assert_eq!(found.len(), 1, "the written record should be visible");
+    assert_eq!(found.len(), full_segments + 1, "the written record should be visible");
     let seen = scenario.now();
     scenario.disk.kill_broker(broker);
-    scenario.check_every_cut(seen, |crashed| is_one_of(&crashed.values()?, &[&[&value]]))
-}
-
-/// Kills a process that has rolled a segment without syncing its name. A record that the next one appends there must be durable.
-fn kill_with_unsynced_segment_name(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
-    let scenario = Scenario::begin(skipped_sync);
-    let broker = scenario.open();
-    broker.create_topic("t", 1, config().durability(Durability::Os).internal_segment_bytes(1000)).unwrap();
-    let values = ["a".repeat(600), "b".repeat(600), "c".to_owned()];
-    send(&broker, &values[0])?;
-    send(&broker, &values[1])?;
-    scenario.disk.kill_broker(broker);
-    scenario.disk.restart();
-    let broker = scenario.open();
-    let record = ProducerRecord::new("t", &values[2]).durability(Durability::Fsync);
-    broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
-    let acknowledged = scenario.now();
-    scenario.disk.kill_broker(broker);
-    scenario.check_every_cut(acknowledged, |crashed| {
-        is_one_of(&crashed.values()?, &[&values.each_ref().map(String::as_str)])
-    })
+    scenario.check_every_cut(seen, |crashed| is_one_of(&crashed.values()?, &[&vec![&*value; full_segments + 1]]))
 }
 
 fn delete_topic(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
