@@ -18,6 +18,8 @@ allowances! {
     ErrorDuringClose,
     /// A call fails after a disk operation has failed in a part of the directory that the call needs.
     ErrorAfterFault,
+    /// A read-only broker reports a torn log as corrupt, because a fault has kept the owner from recovering it.
+    TornLogWithoutRecovery,
     /// The store refuses a write, and has too little room for it by its own numbers.
     RefusalOfFullStore,
     /// The store refuses a record although much of it is given up, because other senders have taken what the call has freed.

@@ -12,6 +12,7 @@ use thalweg::{
 use super::Actors;
 use super::operator::is_missing_topic;
 use super::transactions::TRANSACTIONAL_IDS;
+use crate::allowances::Allowance;
 use crate::executor::block_on;
 use crate::history::Moment;
 use crate::models::Span;
@@ -175,6 +176,8 @@ impl Actors<'_> {
             let is_expected = |error: &Error| {
                 self.is_explained_by_deletion(error, place, opened)
                     || process.explains(error, Need::Topic(place.0), start)
+                    || Allowance::TornLogWithoutRecovery
+                        .applies(matches!(error.kind(), ErrorKind::CorruptRecord { .. }) && self.is_unrecovered(place))
             };
             let read = process.try_call(Need::Append(place), "follow", is_expected, || {
                 let (opened, from) =
@@ -190,6 +193,12 @@ impl Actors<'_> {
             }
             Some(())
         });
+    }
+
+    /// Returns whether a fault has kept the broker from opening a log, which then stays as the previous process has left it.
+    fn is_unrecovered(&self, place: Place) -> bool {
+        self.process.is_disturbed(Need::Read(place), self.process.start)
+            && self.broker.partition(&partition_name(place)).is_ok_and(|log| log.log_start().is_err())
     }
 
     /// Checks the offset that a new process would replay for a group of transactions.
