@@ -58,6 +58,8 @@ allowances! {
     DeferredJob,
     /// One more job starts than the rate limit allows, for each power cut or restore that may have lost earlier starts.
     ExtraStartAfterLoss,
+    /// Retries take turns with the new jobs that are ahead of a job, because more of them are due than the queue orders.
+    TurnsInRetryBacklog,
     /// A retry is late because a full store has let it share a due time.
     SharedDueTime,
     /// A job is dead with fewer failed runs than attempts, because a crash or a failed write has used some.

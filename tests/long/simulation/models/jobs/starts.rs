@@ -222,6 +222,7 @@ impl Jobs {
     fn check_was_not_starved(&self, number: usize, now: Moment) {
         /// One run may have been waiting longer, and the next can become due before the turn of the key passes on.
         const OVERTAKING_RUNS_MAX: usize = 2;
+        const QUEUED_RETRIES_MAX_IF_LOWERED: usize = 2;
 
         let (job, plan) = (&self.jobs[number], &self.environment.plan);
         let is_plain = job.options.due.is_none() && job.options.key.is_none() && job.recurs_at.is_none();
@@ -236,10 +237,16 @@ impl Jobs {
         };
         let overtakes =
             |run: &&Run| self.is_before_acquisition(stored, run.start) && self.is_before_acquisition(run.start, now);
+        let repeating = self.jobs.iter().filter(|other| 1 < other.runs.len()).count();
+        let has_backlog = plan.may_lower_caps() && QUEUED_RETRIES_MAX_IF_LOWERED < repeating;
+        let is_ahead = |other: &&Job| other.runs.first().is_some_and(|run| stored < run.start);
+        let new_jobs_ahead = self.jobs[..number].iter().filter(is_ahead).count();
         for (other_number, other) in self.jobs.iter().enumerate().filter(|(_, other)| competes(other)) {
             let count = self.undisturbed_runs(other).filter(overtakes).count();
             assert!(
-                count <= OVERTAKING_RUNS_MAX,
+                count <= OVERTAKING_RUNS_MAX
+                    || Allowance::TurnsInRetryBacklog
+                        .applies(has_backlog && count <= OVERTAKING_RUNS_MAX + new_jobs_ahead),
                 "job#{other_number} has run {count} times while job#{number} was waiting"
             );
         }
