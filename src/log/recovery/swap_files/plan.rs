@@ -67,6 +67,7 @@ impl SwapRecoveryPlan {
             dir,
             checkpoint,
             segment_base_offsets: bases,
+            swap_base_offsets: swap_bases,
             scanned_segments: SortedMap::new(),
             plan,
         };
@@ -98,6 +99,7 @@ struct SwapRecoveryPlanner<'a> {
     checkpoint: Option<Checkpoint>,
     /// Base offsets of the segments, sorted.
     segment_base_offsets: Vec<Offset>,
+    swap_base_offsets: Vec<Offset>,
     /// The segments that have been read, by base offset.
     scanned_segments: SortedMap<Offset, SegmentFileScan>,
     plan: SwapRecoveryPlan,
@@ -290,13 +292,25 @@ impl SwapRecoveryPlanner<'_> {
     }
 
     /// Returns the base offset of the segment that starts before `offset` and ends after it, if there is one. If the
-    /// end of a segment cannot be read, it is assumed to extend to the next segment.
+    /// end of a segment cannot be read, it is assumed to extend to the next segment, unless the segment has been deleted.
     fn base_of_segment_spanning(&self, offset: Offset) -> io::Result<Option<Offset>> {
         let index = self.segment_base_offsets.partition_point(|base| *base < offset);
         let Some(base) = index.checked_sub(1).and_then(|index| self.segment_base_offsets.get(index)) else {
             return Ok(None);
         };
-        let end = end_offset(self.disk, self.dir, *base)?.or(self.segment_base_offsets.get(index).copied());
+        let end = match end_offset(self.disk, self.dir, *base)? {
+            // A `.swap` file that ends where no other file starts is older than this segment, however little of that is left.
+            None if self.swap_base_offsets.contains(&offset) && self.is_below_log_start(*base)? => return Ok(None),
+            end => end.or(self.segment_base_offsets.get(index).copied()),
+        };
         Ok(end.is_none_or(|end| offset < end).then_some(*base))
+    }
+
+    /// Returns whether the segment at `base` starts below the log start offset, and has no valid batch from there on. A power cut can
+    /// bring back such a deleted segment, which need not have been sealed or synced.
+    fn is_below_log_start(&self, base: Offset) -> io::Result<bool> {
+        let (path, live) = (segment_path(self.dir, base, SegmentFile::Log), self.log_start()..Offset::MAX);
+        Ok(base < live.start
+            && first_stored_offset_in_ranges(self.disk, &path, base, &[live], self.durable_end_offset())?.is_none())
     }
 }

@@ -143,4 +143,31 @@ mod tests {
         assert_eq!(plan.superseded_base_offsets, [10]);
         assert!(plan.installs_swap_file_at(20));
     }
+
+    #[test]
+    fn deleted_segment_that_returns_unsealed_does_not_displace_a_swap_file() {
+        let is_installed = |offsets: &[Offset], tail: &[u8], log_start: Offset, next_base: Offset| {
+            let dir = tempfile::tempdir().unwrap();
+            let files = [
+                (3, "log", [&segment(offsets.iter().copied()), tail].concat()),
+                (7, "log.swap", segment([7, 10])),
+                (next_base, "log", Vec::new()),
+            ];
+            let names = files.map(|(base, suffix, content)| {
+                let name = format!("{base:020}.{suffix}");
+                std::fs::write(dir.path().join(&name), content).unwrap();
+                name
+            });
+            let checkpoint = Checkpoint { log_start, ..Checkpoint::of_empty_log(next_base) };
+            let plan = SwapRecoveryPlan::from_directory(&RealDisk::default(), dir.path(), &names, Some(checkpoint));
+            plan.unwrap().installs_swap_file_at(7)
+        };
+        for tail in [[0; 100], [0xff; 100]] {
+            assert!(is_installed(&[3], &tail, 7, 11));
+            // In these cases the segment is newer than the `.swap` file, and damaged.
+            assert!(!is_installed(&[3, 10], &tail, 7, 11), "it has a live record");
+            assert!(!is_installed(&[], &tail, 3, 11), "it does not start below the log start");
+            assert!(!is_installed(&[3], &tail, 7, 20), "no file has its offsets from 11 on");
+        }
+    }
 }
