@@ -157,7 +157,7 @@ const METADATA_MAX_AGE: Duration = Duration::from_secs(300);
 /// Interval between retries while a topic is missing or the buffer is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a send may wait for.
+/// The reasons for which a send may block.
 #[derive(Clone, Copy)]
 struct MayWait {
     for_metadata: bool,

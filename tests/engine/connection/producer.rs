@@ -196,3 +196,17 @@ fn send_all_waits_for_a_missing_topic_only_once() {
     let sent = producer.send_all(records).unwrap().wait_each();
     assert_eq!(sent.iter().filter(|sent| sent.is_err()).count(), 1000);
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a wait that has timed out is no failure of this test")]
+fn send_all_still_waits_for_memory_after_a_record_for_a_missing_partition() {
+    let max_block = Duration::from_millis(500);
+    let (_pair, producer) = with_topic(1, no_fsync(), ProducerConfig::new().buffer_memory(40_000).max_block(max_block));
+    let record = || ProducerRecord::new("t", &[0; 30_000]);
+    let records = [record().partition(7)].into_iter().chain((0..50).map(|_| record()));
+    let start = std::time::Instant::now();
+    let sent = producer.send_all(records).unwrap();
+    let has_waited_twice = 2 * max_block <= start.elapsed();
+    let failures = sent.wait_each().iter().filter(|sent| sent.is_err()).count();
+    assert!(failures == 1 || has_waited_twice, "{failures} records have failed without a wait for memory");
+}
