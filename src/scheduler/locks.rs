@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::state::Event;
-use super::turns::{announce_unlock, is_active, step, wait_for, with_state};
+use super::turns::{announce_unlock, count_lock, is_active, step, wait_for, with_state};
 
 #[derive(Default)]
 pub struct Mutex<T>(parking_lot::Mutex<T>);
@@ -91,7 +91,11 @@ impl<T> Mutex<T> {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        if step() { Guard::acquire(self, || self.0.try_lock()) } else { Guard::new(self, self.0.lock()) }
+        if !step() {
+            return Guard::new(self, self.0.lock());
+        }
+        count_lock();
+        Guard::acquire(self, || self.0.try_lock())
     }
 
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {

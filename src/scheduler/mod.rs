@@ -24,6 +24,7 @@ mod turns;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+pub use turns::interrupt_at_lock;
 pub(crate) use turns::is_active;
 use turns::with_state;
 

@@ -1,7 +1,7 @@
 //! Parks and unparks the threads of a simulation, so that only the one whose turn it is runs.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
 use std::thread::{self, Thread};
@@ -19,6 +19,16 @@ thread_local! {
     static TIME_SLICE: Cell<usize> = const { Cell::new(0) };
     /// Whether any thread waited for a lock when this turn began. If not, an unlock has nobody to wake.
     static HAS_CONTENDED_LOCK: Cell<bool> = const { Cell::new(false) };
+    static INTERRUPTION: RefCell<Option<Interruption>> = const { RefCell::new(None) };
+}
+
+/// A function that a thread calls just before it locks a mutex.
+struct Interruption {
+    /// The number of mutexes that the thread has locked since the interruption was set.
+    locks: usize,
+    /// The value of `locks` at which `handler` is called.
+    at: usize,
+    handler: Option<Box<dyn FnOnce()>>,
 }
 
 /// The values of [`Run::turn`] before the first thread runs, and after a failure.
@@ -198,6 +208,28 @@ pub(super) fn step() -> bool {
         left => TIME_SLICE.set(left - 1),
     }
     true
+}
+
+/// Runs `task`, and calls `handler` just before the task's lock of a mutex that has the index `at`. Returns the task's result, and how
+/// many mutexes it has locked. A preemption seldom falls between two particular critical sections, but this can aim there.
+pub fn interrupt_at_lock<T>(at: usize, handler: impl FnOnce() + 'static, task: impl FnOnce() -> T) -> (T, usize) {
+    INTERRUPTION.set(Some(Interruption { locks: 0, at, handler: Some(Box::new(handler)) }));
+    let result = task();
+    (result, INTERRUPTION.take().map_or(0, |interruption| interruption.locks))
+}
+
+/// Counts that a simulated thread is about to lock a mutex, and calls the handler that is due.
+pub(super) fn count_lock() {
+    let take_due = |slot: &RefCell<Option<Interruption>>| {
+        let mut slot = slot.borrow_mut();
+        let interruption = slot.as_mut()?;
+        interruption.locks += 1;
+        interruption.handler.take_if(|_| interruption.at < interruption.locks)
+    };
+    // The destructor of another thread-local can lock a mutex after this one is gone.
+    if let Ok(Some(handler)) = INTERRUPTION.try_with(take_due) {
+        handler();
+    }
 }
 
 /// Blocks a simulated thread until `event` or `deadline`. Returns whether the deadline came first.

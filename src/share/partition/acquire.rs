@@ -514,7 +514,9 @@ impl SharePartition {
 
     /// Returns whether this group is paused because another group is delivering a suspected poison record in isolation.
     fn is_paused_for_poison_isolation(&self) -> bool {
-        self.group.context.poison_record_isolation.is_group_paused(&self.group, || self.now())
+        let is_paused = self.group.context.poison_record_isolation.is_group_paused(&self.group, || self.now());
+        crate::sync::count_rare_path("another group's suspect pauses a queue", || is_paused && self.queue.is_some());
+        is_paused
     }
 
     /// Pauses the other groups if the suspected poison record at `offset` needs isolation. Returns whether it may be

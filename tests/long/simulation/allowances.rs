@@ -50,6 +50,8 @@ allowances! {
     CopyAfterExpiredOffset,
     /// Two members own a partition, of which one may have been expelled.
     PartitionOfExpelledMember,
+    /// A commit is refused during the second round of a cooperative rebalance, which changes nothing for this member.
+    CommitInSecondRound,
     /// A classic group exceeds its size by static members that are away.
     GroupWithAbsentMembers,
     /// A scheduled record is delivered again after a fault (D20).
@@ -60,6 +62,8 @@ allowances! {
     LateJobAfterDisturbance,
     /// A job is late, because a conflict over its key or its schedule has deferred it.
     DeferredJob,
+    /// A job waits while a record of another group, which two crashes have interrupted, runs alone.
+    PauseForSuspect,
     /// One more job starts than the rate limit allows, for each power cut or restore that may have lost earlier starts.
     ExtraStartAfterLoss,
     /// Retries take turns with the new jobs that are ahead of a job, because more of them are due than the queue orders.

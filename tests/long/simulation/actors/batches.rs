@@ -213,6 +213,15 @@ impl Actors<'_> {
         }
     }
 
+    /// Appends a record to each of `places`, and tells the model how far the logs are visible then.
+    pub(super) fn append_and_see(&self, places: &[Place]) {
+        let acks = if places.len() == 1 { Acks::All } else { Acks::Leader };
+        for place in places {
+            self.append(&self.new_batch(*place, 1, NO_STAMP, self.process.now()), acks, |_| false);
+        }
+        self.see_ends();
+    }
+
     /// Appends without a pause, to `only` or to one partition after another. It stops early if the load ends, or if `is_needed` says so.
     fn append_without_pause(&self, only: Option<Place>, is_needed: impl Fn() -> bool) {
         let (places, phase): (Vec<_>, _) = (self.places().collect(), self.process.phase());

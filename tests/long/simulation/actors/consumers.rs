@@ -126,9 +126,6 @@ impl Actors<'_> {
         let waited = process.now().free_since(start);
         assert!(waited < process.plan.times.api_timeout + LATENESS_MAX, "a commit exceeds default.api.timeout.ms");
         assert!(!is_expelled || result.is_err(), "the expelled member#{member} has committed");
-        if result.is_ok() {
-            process.models().group.accept_commit(member, start);
-        }
         // A commit that was retried can have been stored by an earlier attempt.
         let is_refused =
             result.as_ref().is_err_and(|error| is_refusal(error) && !process.is_disturbed(Need::Offsets, start));

@@ -76,7 +76,7 @@ impl Actors<'_> {
         }
     }
 
-    fn inspect_syncs(&self, place: Place) -> Option<()> {
+    pub(super) fn inspect_syncs(&self, place: Place) -> Option<()> {
         let (log, now) = (self.broker.partition(&partition_name(place)).ok()?, self.process.now());
         let durable_end = Background::of(self.broker).durable_end_offset(&log);
         (self.process.phase() < Phase::Closing)

@@ -13,6 +13,7 @@ mod pipeline;
 mod polls;
 mod producers;
 mod prompt_syncs;
+mod races;
 pub(crate) mod readers;
 pub(crate) mod replica;
 mod schedule;
@@ -204,6 +205,9 @@ impl<'a> Actors<'a> {
             self.settle_queue();
         }
         self.check_offset_expiry();
+        if self.producer.is_some() {
+            self.check_races();
+        }
         self.settle_replica();
     }
 

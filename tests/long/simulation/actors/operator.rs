@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use thalweg::admin::OffsetReset;
-use thalweg::scheduler::{reach, thread};
 use thalweg::{Durability, Error, ErrorKind};
 
 use super::Actors;
@@ -160,22 +159,6 @@ impl Actors<'_> {
         }
     }
 
-    /// Lets the whole second topic expire, and applies its retention while records arrive. The load leaves no log idle for so long.
-    pub(super) fn append_during_retention(&self) -> Option<()> {
-        let (process, place) = (self.process, self.random_place_in(CHANGING));
-        let retention = self.broker.topic(TOPICS[CHANGING]).ok()?.config().get_retention()?;
-        for _ in 0..4 {
-            self.send_and_confirm(place)?;
-            thread::sleep(retention + LATENESS_MAX);
-            process.models().space.on_enforcement(process.now());
-            let enforce = || process.call(Need::Everything, "enforce retention", || self.broker.enforce_retention());
-            self.beside_appender(Some(place), enforce)?;
-            self.inspect_retention();
-            reach("an expired log gets a record during its retention");
-        }
-        Some(())
-    }
-
     /// Deletes the records of a log, except for those at its last `kept` offsets.
     pub(super) fn delete_records(&self, place: Place, kept: usize) -> Option<()> {
         let process = self.process;
@@ -208,7 +191,7 @@ impl Actors<'_> {
         Some(())
     }
 
-    fn alter_topic(&self, topic: usize) -> Option<()> {
+    pub(super) fn alter_topic(&self, topic: usize) -> Option<()> {
         self.broker.topic(TOPICS[topic]).ok()?;
         let settings = self.process.plan.topic_settings(topic);
         let durability = pick(&[settings.durability, Durability::Fsync, Durability::Fsync, Durability::Interval]);

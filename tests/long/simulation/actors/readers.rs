@@ -94,18 +94,31 @@ impl Actors<'_> {
             places.sort_unstable();
             places.dedup();
             let positions: Vec<_> = places.into_iter().map(|place| self.find_position(place)).collect::<Option<_>>()?;
-            self.fetch_from(&positions, asked, is_committed_only, start)
+            self.fetch_from(&positions, asked, is_committed_only, start, |fetch| fetch())
         });
     }
 
+    /// Waits for the next record of a log. `run` must make the engine's call, and its result is returned.
+    pub(super) fn fetch_at_end<T>(
+        &self,
+        place: Place,
+        asked: Limits,
+        run: impl FnOnce(&mut dyn FnMut()) -> T,
+    ) -> Option<T> {
+        let (start, log) = (self.process.now(), self.broker.partition(&partition_name(place)).ok()?);
+        let end = log.high_watermark().ok()?;
+        self.fetch_from(&[(place, log, end)], asked, false, start, run)
+    }
+
     /// Fetches from logs that were looked up after `start`.
-    fn fetch_from(
+    fn fetch_from<T>(
         &self,
         positions: &[(Place, Arc<Partition>, Offset)],
         asked: Limits,
         is_committed_only: bool,
         start: Moment,
-    ) -> Option<()> {
+        run: impl FnOnce(&mut dyn FnMut()) -> T,
+    ) -> Option<T> {
         let process = self.process;
         let options = FetchOptions::new()
             .isolation_level(isolation_level(is_committed_only))
@@ -114,9 +127,12 @@ impl Actors<'_> {
             .max_partition_bytes(asked.max_partition_bytes)
             .max_wait(asked.max_wait);
         let (mut results, mut call) = (Vec::new(), Span { start: process.now(), end: Moment::NEVER });
+        let mut outcome = None;
         process.call(Need::Nothing, format!("fetch with {asked:?}"), || {
-            results = fetch_all(positions, &options);
-            call.end = process.now();
+            outcome = Some(run(&mut || {
+                results = fetch_all(positions, &options);
+                call.end = process.now();
+            }));
             Ok(results.iter().map(|result| result.as_ref().map(Fetched::len).ok()).collect::<Vec<_>>())
         })?;
 
@@ -147,7 +163,7 @@ impl Actors<'_> {
         if positions.iter().all(|(place, ..)| !models.logs.topics.may_lack(place.0, start)) {
             models.fetches.check_fetch(&self.with_limit_of_broker(asked), &answers, call, is_disturbed);
         }
-        Some(())
+        outcome
     }
 
     /// Reads what follows `read` in its log, unless that has been deleted.

@@ -264,7 +264,8 @@ impl Actors<'_> {
                 .map(|it| it.retention_bytes.map_or(size, |limit| limit + segment_bytes.unwrap_or(0)))
                 .max();
             // A segment is not trimmed if it has transactions, or while its log is being compacted.
-            let can_trim = !process.plan.has_any(&[Feature::Transactions, Feature::Compaction]);
+            let is_compacted = read.place.0 != STABLE && process.plan.has(Feature::Compaction);
+            let can_trim = !is_compacted && !process.plan.has(Feature::Transactions);
             let deleted = if can_trim && 0 < read.offsets.start { size.saturating_sub(read.bytes() as u64) } else { 0 };
             // Retention deletes no record that still waits for its sync.
             let excess = size.saturating_sub(kept.unwrap_or(size)).min(read.bytes() as u64);

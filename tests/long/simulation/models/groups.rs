@@ -38,7 +38,7 @@ struct Member {
     poll_overrun: Duration,
     /// The start of the poll in which it last got an assignment, or `None` while it joins.
     assigned: Option<Moment>,
-    /// Whether a partition was free at that assignment, and the member has not committed since all have had an owner again.
+    /// Whether a partition was free at that assignment, and the member has not polled since all have had an owner again.
     may_be_in_second_round: bool,
     /// Whether it may have missed its heartbeats or its poll interval since then.
     was_late: bool,
@@ -90,8 +90,10 @@ impl Group {
     }
 
     pub(crate) fn end_poll(&mut self, member: usize, timeout: Duration, now: Moment) {
+        let has_free_partition = self.has_free_partition();
         let member = self.members.get_mut(&member).unwrap();
         member.poll.1 = Some(now);
+        member.may_be_in_second_round &= has_free_partition || member.poll.0 < self.last_assignment;
         let was_rebalancing = Some(member.poll.0) < member.assigned;
         let attentive_time = if was_rebalancing { Duration::ZERO } else { timeout };
         member.poll_overrun = (now.time - member.poll.0.time).saturating_sub(attentive_time);
@@ -147,9 +149,9 @@ impl Group {
             "the members {owners:?} exceed group.max.size"
         );
         self.last_assignment = now;
-        let has_free_partition = self.has_free_partition();
+        let needs_second_round = self.has_free_partition() && plan.assignor == Some("cooperative-sticky");
         let member = self.members.get_mut(&member).unwrap();
-        member.may_be_in_second_round = has_free_partition;
+        member.may_be_in_second_round = needs_second_round;
         if member.assigned.replace(member.poll.0).is_none() || std::mem::take(&mut member.was_late) {
             self.last_change = now;
         }
@@ -167,13 +169,6 @@ impl Group {
         self.is_adding_partition || self.owners.values().any(|(_, is_owner)| !is_owner)
     }
 
-    /// Records that the group has accepted a commit of `member` that began at `start`.
-    pub(crate) fn accept_commit(&mut self, member: usize, start: Moment) {
-        if !self.has_free_partition() && self.last_assignment < start {
-            self.members.get_mut(&member).unwrap().may_be_in_second_round = false;
-        }
-    }
-
     /// Returns whether the state of the group explains that it has refused a commit of `member`.
     pub(crate) fn explains_refusal(&self, member: usize, kind: &ErrorKind, now: Moment) -> bool {
         let member = &self.members[&member];
@@ -181,8 +176,10 @@ impl Group {
         match kind {
             ErrorKind::CommitFailed { .. } => self.may_be_expelled(member, now),
             ErrorKind::RebalanceInProgress { .. } | ErrorKind::RetriableCommitFailed => {
-                let is_behind = member.may_be_in_second_round || member.assigned < Some(self.last_change);
-                self.has_free_partition() || is_behind || self.members.values().any(is_changing)
+                self.has_free_partition()
+                    || member.assigned < Some(self.last_change)
+                    || self.members.values().any(is_changing)
+                    || Allowance::CommitInSecondRound.applies(member.may_be_in_second_round)
             }
             _ => false,
         }

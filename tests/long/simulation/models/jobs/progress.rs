@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::Durability;
 use thalweg::queue::JobStatus;
-use thalweg::scheduler::reach;
+use thalweg::scheduler::{last_reached, reach};
 
 use super::{Ending, FREE_SLACK, Job, Jobs, RAISED_JOB_TIMEOUT, Run};
 use crate::allowances::Allowance;
@@ -19,6 +19,10 @@ const RECHECK_TIME: Duration = Duration::from_millis(1100);
 
 /// The time after which a worker looks again at a job that another job has kept from starting.
 pub(super) const DEFERRAL_TIME: Duration = Duration::from_millis(200);
+
+/// The time for which a suspect may pause other groups after two crashes: first while they finish, and then while it runs. Each further
+/// crash doubles it.
+const SUSPECT_PAUSE_TIME: Duration = Duration::from_secs(20);
 
 impl Job {
     /// Returns whether the job may wait for a retry, or for its key.
@@ -68,8 +72,11 @@ impl Jobs {
         let was_disturbed = faults.may_delay_work()
             || clock.has_jumped_since(self.process_start)
             || Some(self.process_start) < self.last_full_store;
+        let may_await_suspect = self.may_await_suspect(last_start.max(self.process_start), since);
         for number in 0..self.jobs.len() {
-            if !self.could_start(number, since, now, wall_clock_then, running) {
+            if !self.could_start(number, since, now, wall_clock_then, running)
+                || Allowance::PauseForSuspect.applies(may_await_suspect)
+            {
                 continue;
             }
             if self.jobs[number].options.due.is_some() && self.may_fill_schedule_index() {
@@ -86,6 +93,13 @@ impl Jobs {
                 "the healthy job#{number} has waited {wait:.1?} beside an idle worker"
             );
         }
+    }
+
+    /// Returns whether a suspect of another group has paused the queue after `last_start`, and may have done so until `since`.
+    fn may_await_suspect(&self, last_start: Moment, since: Moment) -> bool {
+        let time_max = SUSPECT_PAUSE_TIME * (1 << self.environment.plan.endings.len().saturating_sub(2));
+        last_reached("another group's suspect pauses a queue")
+            .is_some_and(|at| last_start.time <= at && since.time < at + time_max)
     }
 
     /// Returns whether a conflict over its key or its schedule can defer a job by [`DEFERRAL_TIME`].
