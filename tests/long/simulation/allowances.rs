@@ -44,6 +44,8 @@ allowances! {
     RecordTakenByTimer,
     /// A sender compacts a log for a second before a full store refuses its record.
     LateSendAfterCompaction,
+    /// An aborted record is gone, because `drop-oldest` has trimmed a segment since.
+    AbortedRecordOfTrimmedSegment,
     /// An offset has expired.
     ExpiredOffset,
     /// A record is copied again after the offsets of the copiers have expired.

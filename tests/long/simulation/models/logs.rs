@@ -12,7 +12,7 @@ use super::faults::Need;
 use super::read::Read;
 use super::register::Register;
 use super::topics::{CHANGING, Place, STABLE, Topics};
-use super::{Environment, Restart, Span};
+use super::{Environment, Restart, Span, has_reached_since};
 use crate::allowances::Allowance;
 use crate::history::{LATENESS_MAX, Moment};
 use crate::plan::Feature;
@@ -274,7 +274,16 @@ impl Logs {
 
     /// Returns whether the deletion of its topic, or compaction, may have removed a record.
     fn may_be_removed(&self, record: &Record) -> bool {
-        record.sent.place.0 == CHANGING && (record.sent.at < self.maybe_deleted_before || self.may_be_compacted(record))
+        let may_be_trimmed = || {
+            let evicts = self.environment.plan.store_full_policy == "drop-oldest";
+            evicts
+                && !self.is_committed(record, Moment::NEVER)
+                && has_reached_since("a segment is trimmed", record.sent.at)
+        };
+        record.sent.place.0 == CHANGING
+            && (record.sent.at < self.maybe_deleted_before
+                || self.may_be_compacted(record)
+                || Allowance::AbortedRecordOfTrimmedSegment.applies(may_be_trimmed()))
     }
 
     fn may_be_compacted(&self, record: &Record) -> bool {
