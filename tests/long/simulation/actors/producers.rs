@@ -17,6 +17,7 @@ use crate::history::{LATENESS_MAX, Moment};
 use crate::models::Span;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
+use crate::models::has_reached_since;
 use crate::models::logs::Sent;
 use crate::models::read::NUMBER_HEADER;
 use crate::models::topics::{CHANGING, Place, TOPICS};
@@ -298,7 +299,9 @@ impl Actors<'_> {
         for place in self.places() {
             let sender = Sender { producer, acks: Acks::All, id: self.process.now(), transaction: None };
             let Some((record, ack)) = self.send(sender, place) else {
-                assert!(self.may_lack_room_for_job(), "D11: a send fails after the faults");
+                // The store can have freed space since. `with_store_limit` has judged the refusal.
+                let was_refused = has_reached_since("a full store refuses a record", sender.id);
+                assert!(self.may_lack_room_for_job() || was_refused, "D11: a send fails after the faults");
                 continue;
             };
             record.confirm(self.process, || Ok(ack.wait().expect("D11: an append fails after the faults")));
