@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use thalweg::replica::{ReplicaState, ReplicaStats};
 use thalweg::scheduler::thread;
 use thalweg::simulation::Background;
 use thalweg::{FetchOptions, TopicPartition};
@@ -83,11 +84,15 @@ impl Actors<'_> {
             .then(|| self.process.models().logs.check_is_synced(place, durable_end, now))
     }
 
-    fn inspect_replica(&self) -> Option<()> {
+    pub(super) fn inspect_replica(&self) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
-        let lag = self.broker.replica().ok()?.stats().lag;
+        let ReplicaStats { lag, state, last_error, .. } = self.broker.replica().ok()?.stats();
+        let is_overtaken = last_error.is_some_and(|(_, error)| error.contains("does not keep up with deletions"));
         let has_clock_jumped = process.clock().has_jumped_since(crate::history::Moment::default());
         let replica = &mut Some(process.models()).filter(|_| process.phase() < Phase::Closing)?.replica;
+        if is_overtaken && state == ReplicaState::Failing {
+            replica.on_overtaken_cuts(start);
+        }
         replica.check_reported_lag(lag, start, has_clock_jumped);
         replica.check_lag(process.now());
         Some(())

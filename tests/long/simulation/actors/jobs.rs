@@ -420,6 +420,7 @@ impl Actors<'_> {
         }
         if self.has_store_limit() && !self.has_successor && one_in(2) {
             self.go_through_outage();
+            self.inspect_replica(); // the outage deletes segments faster than a slow link can upload them
         }
         self.check_empty_queue_accepts_job(queue);
     }

@@ -16,6 +16,9 @@ const SLACK: Duration = Duration::from_millis(250);
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
+/// After this many failures, the backoff has reached its limit of 5 s.
+const FAILURES_FOR_LONGEST_BACKOFF: u32 = 7;
+
 /// A change that no point has yet.
 #[derive(Clone)]
 struct Change {
@@ -116,6 +119,12 @@ impl Replica {
 
     pub(crate) fn on_failed_request(&mut self, now: Moment) {
         self.failed_requests = if self.failures.is_some() { self.failed_requests + 1 } else { 1 };
+        self.on_failure(now);
+    }
+
+    /// Records that the writer reports failures, because segments were deleted while it copied them. Their number is unknown.
+    pub(crate) fn on_overtaken_cuts(&mut self, now: Moment) {
+        self.failed_requests = self.failed_requests.max(FAILURES_FOR_LONGEST_BACKOFF);
         self.on_failure(now);
     }
 
