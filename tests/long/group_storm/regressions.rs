@@ -47,6 +47,13 @@ fn recreating_a_topic_with_fewer_partitions_fails_no_poll() {
 }
 
 #[test]
+fn pause_of_a_recreated_topic_may_be_refused() {
+    let joined = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Converge];
+    let recreated = [StormStep::DeleteTopic(0), StormStep::CreateTopic(0), StormStep::Pause(0), StormStep::Converge];
+    run(&[&joined[..], &recreated].concat()).unwrap();
+}
+
+#[test]
 fn stale_assignment_is_not_applied_after_the_group_has_rebalanced() {
     let spec = ConsumerSpec { group: 1, auto_commits: true, topics: 2, ..ConsumerSpec::default() };
     let (one, other) = (ConsumerSpec { instance: Some(0), ..spec }, ConsumerSpec { instance: Some(1), ..spec });

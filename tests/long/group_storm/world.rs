@@ -86,7 +86,7 @@ impl Storm {
             StormStep::SeekBack(slot) => self.seek_back(slot)?,
             StormStep::Pause(slot) => self.with_consumer(slot, |member| {
                 let first = member.consumer.assignment().into_iter().next();
-                member.consumer.pause(first.as_slice()).unwrap();
+                check_pause_change(member.consumer.pause(first.as_slice()), member);
             }),
             StormStep::Resume(slot) => self.resume(slot),
             StormStep::Subscribe(slot, topics) => self.with_consumer(slot, |member| member.subscribe(topics)),
@@ -190,7 +190,7 @@ impl Storm {
     pub(crate) fn resume(&mut self, slot: usize) {
         self.with_consumer(slot, |member| {
             let paused = member.consumer.paused();
-            member.consumer.resume(&paused).unwrap();
+            check_pause_change(member.consumer.resume(&paused), member);
         });
     }
 
@@ -258,4 +258,12 @@ impl Storm {
 
 fn result_so_far(ack: &CommitAck) -> thalweg::Result<()> {
     ack.try_wait().unwrap_or(Ok(()))
+}
+
+/// A consumer refuses to pause or resume a recreated topic until its next poll.
+fn check_pause_change(result: thalweg::Result<()>, member: &StormConsumer) {
+    if let Err(error) = result {
+        let is_recreated = matches!(error.kind(), thalweg::ErrorKind::InconsistentTopicId { .. });
+        assert!(is_recreated && member.is_outdated, "{error}");
+    }
 }
