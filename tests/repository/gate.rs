@@ -116,6 +116,23 @@ fn failed_step_fails_the_run_and_reports_its_skips() {
 }
 
 #[test]
+fn search_counts_each_turn_of_its_ledger_once() {
+    if !Command::new("python3").args(["-c", "import tomllib"]).output().is_ok_and(|output| output.status.success()) {
+        return println!("skipped: no Python 3.11 or newer to read the ledger with");
+    }
+    let gate = Gate::new("", "");
+    // The copy has no source, and this is the hash of nothing.
+    let turn = |seeds: &str| {
+        format!(r#"{{"search":"simulation","commit":"a","source":"e3b0c44298fc1c14","seeds":"{seeds}","seconds":60}}"#)
+    };
+    let ledger = [turn("0..100"), turn("100..200"), String::new(), turn("0..100")].join("\n");
+    fs::write(gate.0.path().join(".ci/searched.jsonl"), ledger).unwrap();
+    let output = Command::new(gate.0.path().join(".ci/search")).arg("--check").output().unwrap();
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stdout).starts_with("   2.0 of 36 minutes  simulation\n"), "{output:?}");
+}
+
+#[test]
 fn every_allowed_skip_has_a_reason() {
     let (has_passed, summary) =
         run_gate(true, &fs::read_to_string(Path::new(ROOT).join(".ci/allowed_skips")).unwrap(), "true");
