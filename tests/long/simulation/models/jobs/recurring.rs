@@ -36,6 +36,8 @@ pub(crate) struct Recurring {
     passed: BTreeSet<i64>,
     /// The end of the last stretch.
     last_decision: Moment,
+    /// The latest occurrence that was due before that stretch.
+    last_decided: i64,
 }
 
 impl Recurring {
@@ -50,6 +52,7 @@ impl Recurring {
             required: BTreeMap::new(),
             passed: BTreeSet::new(),
             last_decision: Moment::default(),
+            last_decided: 0,
         }
     }
 
@@ -91,8 +94,10 @@ impl Recurring {
             if clock.is_near_jump(due) || !was_on_time && clock.has_jumped_since(self.last_decision) {
                 self.passed.insert(due);
             }
+            // Slow syncs can delay the broker until two occurrences are due, and then both count as missed.
+            let is_alone = self.last_decided + RECURRENCE_MS == due;
             if (declared_at + 1..=stretch_start).contains(&due)
-                && (was_on_time || policy != MissedRuns::Skip)
+                && (was_on_time && is_alone || policy != MissedRuns::Skip)
                 && !self.passed.contains(&due)
             {
                 self.required.entry(due).or_insert(Span { start: self.last_decision, end: now });
@@ -101,7 +106,7 @@ impl Recurring {
         if latest != stretch_start / RECURRENCE_MS {
             return; // the decision on the occurrence that has just become due may lie in this stretch
         }
-        self.last_decision = now;
+        (self.last_decision, self.last_decided) = (now, latest * RECURRENCE_MS);
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
