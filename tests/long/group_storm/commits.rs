@@ -80,19 +80,26 @@ impl Storm {
             }
             Err(error) => match cause(&error) {
                 ErrorKind::FencedInstanceId { .. } => return Ok(()),
-                ErrorKind::UnknownTopicOrPartition { .. } | ErrorKind::InconsistentTopicId { .. } if is_missing => {}
+                // The call still commits the offsets of the other topics.
+                ErrorKind::UnknownTopicOrPartition { .. } | ErrorKind::InconsistentTopicId { .. } if is_missing => {
+                    self.allow_commit(member.group, offsets);
+                }
                 ErrorKind::CommitFailed { .. } if !(member.is_manually_assigned && may_commit) => {}
                 ErrorKind::RebalanceInProgress { .. } if !member.is_manually_assigned => {}
-                kind if self.is_explained_by_fault(kind) => {
-                    for (partition, offset) in offsets {
-                        self.commits.get_mut(&(member.group, partition.clone())).unwrap().add_possible(*offset, now);
-                    }
-                }
+                kind if self.is_explained_by_fault(kind) => self.allow_commit(member.group, offsets),
                 _ => return Err(format!("a commit of consumer {} failed: {error}", member.number)),
             },
         }
         self.members[slot] = Some(member);
         Ok(())
+    }
+
+    /// Records in the model that a commit which has failed may take effect.
+    fn allow_commit(&mut self, group: usize, offsets: &[(TopicPartition, Offset)]) {
+        let now = self.now();
+        for (partition, offset) in offsets {
+            self.commits.get_mut(&(group, partition.clone())).unwrap().add_possible(*offset, now);
+        }
     }
 
     pub(crate) fn check_committed(&mut self, is_durable: bool) -> CheckResult {

@@ -120,3 +120,9 @@ fn evicted_member_discards_its_group_state_when_commit_fails() {
     let out = [StormStep::DeleteTopic(1), StormStep::StopHeartbeats(4), StormStep::AdvanceTime(31), StormStep::Poll(4)];
     run(&[&both[..], &replaced, &out].concat()).unwrap();
 }
+
+#[test]
+fn commit_that_names_a_deleted_topic_still_commits_the_other() {
+    let assigned = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Assign(0, 2), StormStep::Poll(0)];
+    run(&[&assigned[..], &[StormStep::DeleteTopic(0), StormStep::Converge]].concat()).unwrap();
+}
