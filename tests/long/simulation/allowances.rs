@@ -96,6 +96,8 @@ allowances! {
     UnknownWithoutPushTime,
     /// A job is unknown because a wrong clock has given it a time that the queue has forgotten.
     UnknownWithWrongTime,
+    /// A lost job is done, because a wrong clock gave it a time after the next open, and a lowered cap keeps few times of pushes.
+    LostJobFromFutureIsDone,
     /// Recurring jobs overlap, because missed runs are pushed together or the clock has jumped.
     OverlapWhileCatchingUp,
     /// An occurrence has no job, because a purge has removed it.

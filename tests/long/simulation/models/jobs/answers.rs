@@ -173,10 +173,13 @@ impl Jobs {
     pub(crate) fn check_status(&mut self, number: usize, status: &JobStatus, start: Moment, now: Moment) {
         let job = &self.jobs[number];
         let is_done = matches!(status, JobStatus::Done { .. });
-        assert!(
-            !is_done || job.runs.iter().any(Run::has_succeeded),
-            "D27: job#{number} is done, but no handler has succeeded"
-        );
+        if is_done && !job.runs.iter().any(Run::has_succeeded) {
+            let is_beyond_cap = job.may_be_lost_early && job.stored.is_none() && self.environment.plan.may_lower_caps();
+            return assert!(
+                Allowance::LostJobFromFutureIsDone.applies(is_beyond_cap),
+                "D27: job#{number} is done, but no handler has succeeded"
+            );
+        }
         if self.is_being_deleted {
             return;
         }

@@ -117,6 +117,8 @@ struct Job {
     push_end: Option<Moment>,
     /// Whether a crash is known to have lost its record.
     is_lost: bool,
+    /// Whether a restore or a power cut may have lost it while the time in its id was still to come.
+    may_be_lost_early: bool,
     /// When a cancellation was known to be durable.
     cancelled: Option<Moment>,
     /// Whether only a `replace` push has cancelled the job, so that the loss of that push revives it.
@@ -509,6 +511,8 @@ impl Jobs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
             }
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
+            job.may_be_lost_early |=
+                (restart.is_restore() || may_lose_jobs) && job.stored.is_none() && timestamp() < job.pushed_at;
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_disturbed = faults.disturbs(Need::Queue, job.runs.last().map_or(job.pushed, |run| run.start));
             let is_end_kept = job.is_end_durable || !may_lose_unsynced && !is_disturbed;
