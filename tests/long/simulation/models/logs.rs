@@ -36,6 +36,8 @@ pub(crate) struct Logs {
     truncated_to: BTreeMap<Place, Offset>,
     /// The logs that have not been read since a crash may have truncated them.
     unaudited_losses: BTreeSet<Place>,
+    /// The logs that have been found to start above offset 0.
+    shortened: BTreeSet<Place>,
     /// The start of each attempt to delete the second topic, and its end if it has succeeded.
     deletions: Vec<(Moment, Option<Moment>)>,
     /// The records that were sent to the second topic before this moment may have been deleted with it.
@@ -111,6 +113,7 @@ impl Logs {
             log_starts: BTreeMap::new(),
             truncated_to: BTreeMap::new(),
             unaudited_losses: BTreeSet::new(),
+            shortened: BTreeSet::new(),
             deletions: Vec::new(),
             maybe_deleted_before: Moment::default(),
             process_start: Moment::default(),
@@ -276,9 +279,11 @@ impl Logs {
     fn may_be_removed(&self, record: &Record) -> bool {
         let may_be_trimmed = || {
             let evicts = self.environment.plan.store_full_policy == "drop-oldest";
+            // A crash can end a trim before it is counted, and the next open completes it.
+            let may_be_interrupted = record.sent.at < self.process_start && self.shortened.contains(&record.sent.place);
             evicts
                 && !self.is_committed(record, Moment::NEVER)
-                && has_reached_since("a segment is trimmed", record.sent.at)
+                && (may_be_interrupted || has_reached_since("a segment is trimmed", record.sent.at))
         };
         record.sent.place.0 == CHANGING
             && (record.sent.at < self.maybe_deleted_before
@@ -448,6 +453,7 @@ impl Logs {
     /// Checks the whole content of a log while nothing is sent. Afterwards, no record of that log is in doubt.
     pub(crate) fn check_whole_log(&mut self, read: &Read, now: Moment) {
         let (place, start) = (read.place, read.offsets.start);
+        self.shortened.extend((0 < start).then_some(place));
         self.check_read(read, now);
         self.check_has_all(read, |offset| offset.map_or(start == 0, |offset| start <= offset));
         if read.is_committed_only {
