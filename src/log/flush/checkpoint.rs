@@ -137,14 +137,16 @@ impl Checkpoint {
         }
     }
 
-    /// Syncs the primary file, which holds `self`, if a killed process may have raised its log start offset without that sync. The
-    /// redundant copy shows this, because it is updated only afterwards.
-    pub(in crate::log) fn sync_unconfirmed_log_start(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    /// Syncs the primary file, which holds `self`, if a killed process may have raised its log start offset or allowed offset gaps
+    /// without that sync. Records are removed on the basis of these two values. The redundant copy shows the omission, because it is
+    /// updated only afterwards.
+    pub(in crate::log) fn sync_unconfirmed_limits(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let limits = |it: &Checkpoint| (it.log_start, it.offset_gaps_allowed_below);
         let is_confirmed = || match parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)) {
-            ParsedFile::WellFormed(copy) => copy.checkpoint.log_start == self.log_start,
+            ParsedFile::WellFormed(copy) => limits(&copy.checkpoint) == limits(self),
             ParsedFile::Unreadable(_) | ParsedFile::Missing | ParsedFile::Damaged => false,
         };
-        if self.log_start == 0 || is_confirmed() {
+        if limits(self) == (0, 0) || is_confirmed() {
             return Ok(());
         }
         disk.open(&path(dir), OpenMode::Write)?.sync(SyncPoint::CheckpointInPlace)?;
@@ -581,6 +583,7 @@ fn parse_file(disk: &dyn Disk, path: &Path) -> ParsedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulation::{Cut, SimulatedDisk, Survival};
     use crate::sync::Ordering;
     use crate::sys::{FaultyDisk, RealDisk};
 
@@ -605,6 +608,23 @@ mod tests {
         assert_eq!(Checkpoint::load(&RealDisk::default(), dir.path()).unwrap(), (None, None));
         SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
         assert_eq!(Checkpoint::load(&RealDisk::default(), dir.path()).unwrap(), (Some(SAMPLE), None));
+    }
+
+    #[test]
+    fn limits_that_a_killed_process_has_overwritten_in_place_become_durable() {
+        let old = Checkpoint { log_start: 0, offset_gaps_allowed_below: 0, ..SAMPLE };
+        for new in [Checkpoint { log_start: 3, ..old }, Checkpoint { offset_gaps_allowed_below: 17, ..old }] {
+            let (root, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+            let (dir, after) = (root.path().join("data"), root.path().join("after"));
+            std::fs::create_dir(&dir).unwrap();
+            old.store(&disk, &dir).unwrap();
+            let text = StoredCheckpoint { checkpoint: new, owning_partition: None }.to_text(CheckpointFormat::Current);
+            open_in_place(&disk, &path(&dir)).unwrap().write_at(text.as_bytes(), 0).unwrap();
+
+            new.sync_unconfirmed_limits(&disk, &dir).unwrap();
+            disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
+            assert_eq!(std::fs::read_to_string(path(&after)).unwrap(), text);
+        }
     }
 
     #[test]
