@@ -37,8 +37,8 @@ pub(super) enum Times {
 
 /// What happens to the occurrences of a recurring job that were missed.
 ///
-/// An occurrence is missed if it was due while the broker was closed, if it is more than a minute late, or if the next one is
-/// due too. The last two happen when the machine is suspended, when its clock is set forward, and while the disk is full.
+/// An occurrence is missed if it was due while the broker was closed, if it is more than a minute late, or if it is due together
+/// with another one. The last two happen when the machine is suspended, when its clock is set forward, and while the disk is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MissedRuns {
