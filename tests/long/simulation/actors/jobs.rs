@@ -291,7 +291,7 @@ impl Actors<'_> {
             _ if process.models().jobs.is_being_deleted() => {}
             Redrive if !process.plan.has(Outage) || one_in(4) => self.redrive()?,
             Pause => self.set_paused(queue, one_in(3))?,
-            Triggers if process.plan.has(Recurring) => {
+            Triggers if process.models().jobs.recurring.is_stored() => {
                 thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
                 let time = timestamp() | 1;
                 let id = self.add_jobs("trigger the recurring job", || queue.trigger_recurring(ENTRY))?;

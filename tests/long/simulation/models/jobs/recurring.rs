@@ -61,6 +61,11 @@ impl Recurring {
         (self.is_declared, self.attended_since, self.stretch) = (true, Some((now, timestamp())), (now, timestamp()));
     }
 
+    /// Returns whether a declaration has succeeded, and nothing can have removed the entry since.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.first_declared.is_some()
+    }
+
     /// Requires no further occurrences of this process.
     pub(crate) fn stop_attending(&mut self) {
         self.is_declared = false;
