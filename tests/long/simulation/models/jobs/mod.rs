@@ -503,8 +503,10 @@ impl Jobs {
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
         let may_lose_jobs = may_lose_unsynced && !is_synced;
         let may_lack_space = faults.has_lacked_space();
-        // A disk error can keep a process from leaving the files that tell its end from a power cut.
-        let looks_like_loss = !is_synced && faults.disturbs(Need::Everything, self.process_start);
+        // After a disk error, or the copy of a linked segment, a process does not leave the file that tells a kill from a power cut.
+        let may_have_unshared = plan.has(Feature::LinkedCopies) && !restart.is_after_close;
+        let looks_like_loss =
+            !is_synced && (may_have_unshared || faults.disturbs(Need::Everything, self.process_start));
         let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);
         for job in &mut self.jobs {
             for run in &mut job.runs {
