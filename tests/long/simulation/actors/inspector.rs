@@ -37,6 +37,12 @@ const BATCH_OVERHEAD_BYTES: u64 = 75;
 /// The most that a partition needs beyond its batches: small files, indexes, snapshots and zeros after the active segment.
 const PARTITION_OVERHEAD_BYTES: u64 = 16_000;
 
+/// Returns the size of the largest snapshot. It has an entry for each producer, which outlives its records until it expires.
+fn snapshot_bytes(dir: &Path) -> u64 {
+    let snapshots = entries(dir).into_iter().filter(|path| path.extension().is_some_and(|it| it == "snapshot"));
+    snapshots.map(|path| size_of(&path)).max().unwrap_or(0)
+}
+
 /// Returns the size of the files in a directory, at any depth.
 pub(super) fn size_of(path: &Path) -> u64 {
     let of_file = || path.metadata().map_or(0, |metadata| metadata.len());
@@ -166,7 +172,8 @@ impl Actors<'_> {
                 .and_then(|(topic, number)| Some(TopicPartition::new(topic, number.parse().ok()?)));
             let size = partition.as_ref().and_then(|it| self.broker.partition(it).and_then(|log| log.size()).ok());
             // A directory without a partition is the rest of a deleted topic.
-            let allowed = size.map_or(0, |size| 3 * size + plan.segment_bytes + PARTITION_OVERHEAD_BYTES);
+            let allowed =
+                size.map_or(0, |size| 3 * size + plan.segment_bytes + PARTITION_OVERHEAD_BYTES + snapshot_bytes(&dir));
             // The next creation of an internal topic sets aside what a failed one has left.
             let is_empty_stray = name.ends_with("-stray") && segments(&dir).all(|path| size_of(&path) == 0);
             let is_too_large = dir.is_dir() && name != "thalweg.journal" && !is_empty_stray && allowed < size_of(&dir);

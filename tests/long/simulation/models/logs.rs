@@ -43,6 +43,8 @@ pub(crate) struct Logs {
     /// The records that were sent to the second topic before this moment may have been deleted with it.
     maybe_deleted_before: Moment,
     process_start: Moment,
+    /// The end of the last process that has not closed its broker.
+    last_crash: Moment,
 }
 
 /// A record as its sender sees it.
@@ -114,6 +116,7 @@ impl Logs {
             truncated_to: BTreeMap::new(),
             unaudited_losses: BTreeSet::new(),
             shortened: BTreeSet::new(),
+            last_crash: Moment::default(),
             deletions: Vec::new(),
             maybe_deleted_before: Moment::default(),
             process_start: Moment::default(),
@@ -280,7 +283,7 @@ impl Logs {
         let may_be_trimmed = || {
             let evicts = self.environment.plan.store_full_policy == "drop-oldest";
             // A crash can end a trim before it is counted, and the next open completes it.
-            let may_be_interrupted = record.sent.at < self.process_start && self.shortened.contains(&record.sent.place);
+            let may_be_interrupted = record.sent.at < self.last_crash && self.shortened.contains(&record.sent.place);
             evicts
                 && !self.is_committed(record, Moment::NEVER)
                 && (may_be_interrupted || has_reached_since("a segment is trimmed", record.sent.at))
@@ -541,6 +544,9 @@ impl Logs {
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
+        if !restart.is_after_close {
+            self.last_crash = restart.at;
+        }
         let faults = &self.environment.faults;
         for record in &mut self.records {
             let (place, need) = (record.sent.place, Need::Append(record.sent.place));

@@ -174,7 +174,7 @@ impl Jobs {
         let job = &self.jobs[number];
         let is_done = matches!(status, JobStatus::Done { .. });
         if is_done && !job.runs.iter().any(Run::has_succeeded) {
-            let is_beyond_cap = job.may_be_lost_early && job.stored.is_none() && self.environment.plan.may_lower_caps();
+            let is_beyond_cap = job.may_be_lost_early && self.environment.plan.may_lower_caps();
             return assert!(
                 Allowance::LostJobFromFutureIsDone.applies(is_beyond_cap),
                 "D27: job#{number} is done, but no handler has succeeded"

@@ -60,6 +60,9 @@ impl fmt::Display for JobOptions {
     }
 }
 
+/// The number of offsets after a loss whose push times the queue stores, in a run that lowers it.
+const PUSH_TIMES_IF_LOWERED: usize = 16;
+
 /// How a handler has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
@@ -117,7 +120,7 @@ struct Job {
     push_end: Option<Moment>,
     /// Whether a crash is known to have lost its record.
     is_lost: bool,
-    /// Whether a restore or a power cut may have lost it while the time in its id was still to come.
+    /// Whether a restore or a power cut may have lost it among many others, while the time in its id was still to come.
     may_be_lost_early: bool,
     /// When a cancellation was known to be durable.
     cancelled: Option<Moment>,
@@ -347,7 +350,7 @@ impl Jobs {
         assert!(job.absence.is_none(), "job#{number} exists, but {}", job.absence.unwrap());
         assert!(*job.id.get_or_insert(id) == id, "D27: the id of job#{number} has changed");
         job.stored.get_or_insert(now);
-        job.is_lost = false;
+        (job.is_lost, job.may_be_lost_early) = (false, false);
     }
 
     pub(crate) fn end_run(&mut self, number: usize, start: Moment, ending: Ending, now: Moment) {
@@ -502,6 +505,8 @@ impl Jobs {
         let (may_lose_unsynced, is_synced) =
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
         let may_lose_jobs = may_lose_unsynced && !is_synced;
+        let may_be_lost = |job: &&Job| may_lose_jobs || restart.is_restore() && restart.keep(job.stored).is_none();
+        let may_lose_many = PUSH_TIMES_IF_LOWERED < self.jobs.iter().filter(may_be_lost).count();
         let may_lack_space = faults.has_lacked_space();
         // After a disk error, or the copy of a linked segment, a process does not leave the file that tells a kill from a power cut.
         let may_have_unshared = plan.has(Feature::LinkedCopies) && !restart.is_after_close;
@@ -513,8 +518,7 @@ impl Jobs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
             }
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
-            job.may_be_lost_early |=
-                (restart.is_restore() || may_lose_jobs) && job.stored.is_none() && timestamp() < job.pushed_at;
+            job.may_be_lost_early |= may_lose_many && job.stored.is_none() && timestamp() < job.pushed_at;
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_disturbed = faults.disturbs(Need::Queue, job.runs.last().map_or(job.pushed, |run| run.start));
             let is_end_kept = job.is_end_durable || !may_lose_unsynced && !is_disturbed;
