@@ -109,6 +109,8 @@ fn failed_background_sync_stops_acknowledgements() {
     for number in 0..100 {
         assert_eq!(send(&producer, number).unwrap().offset, number);
     }
+    // The device is copied when it fails, which must not overlap a background sync.
+    assert_eq!(broker.partition(&name()).unwrap().sync().unwrap(), 100);
     device.fail();
     let error = (100..1_000_000).find_map(|number| send(&producer, number).err()).unwrap();
     assert!(error.is_storage() && !error.is_retriable(), "{error}");
@@ -118,8 +120,10 @@ fn failed_background_sync_stops_acknowledgements() {
     assert!(broker.close().is_err());
     device.remount();
     let broker = Broker::open(device.data()).unwrap();
-    assert!(!broker.recovery().clean && broker.recovery().is_whole(), "{}", broker.recovery());
-    verified_end(&broker);
+    // The kernel can store later pages without the one that has failed. Recovery then cuts off intact batches, which were never synced.
+    let report = broker.recovery();
+    assert!(!report.clean && report.failed.is_empty() && report.possible_losses.is_empty(), "{report}");
+    assert!(100 <= verified_end(&broker));
 }
 
 /// Mode `os` does not guarantee that records reach the device, but a successful close does.
