@@ -122,7 +122,7 @@ fn evicted_member_discards_its_group_state_when_commit_fails() {
 }
 
 #[test]
-fn commit_that_names_a_deleted_topic_still_commits_the_other() {
+fn commit_that_names_a_deleted_topic_may_commit_the_other() {
     let assigned = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Assign(0, 2), StormStep::Poll(0)];
     run(&[&assigned[..], &[StormStep::DeleteTopic(0), StormStep::Converge]].concat()).unwrap();
 }
