@@ -1,10 +1,10 @@
 # shellcheck shell=bash
 # The steps of a long run, most of which need a build of their own, and those of a release.
 
-# Long. The library's whole suite again, with what Windows has: files by their paths, and no maps. When it is asked for without
-# THALWEG_LONG, the searches run their samples.
+# Long. The library's whole suite again, with what Windows has: files by their paths, and no maps. The searches have the gate's sizes,
+# or run their samples if the step is asked for without THALWEG_LONG. Other steps run the soak tests and the long sizes.
 portable() {
-    local -x CARGO_TARGET_DIR=$target_dir/portable RUSTFLAGS="--cfg thalweg_portable" THALWEG_FULL=$long
+    local -x CARGO_TARGET_DIR=$target_dir/portable RUSTFLAGS="--cfg thalweg_portable" THALWEG_FULL=$long THALWEG_LONG=''
     cargo build "${shared[@]}" --profile test --example quickstart --example graceful_shutdown # tests start them
     # `server` runs in the step `tests`. `loom` does not use the file layer.
     local suites
@@ -14,12 +14,13 @@ portable() {
     run_tests cargo test "${shared[@]}" --doc
 }
 
-# Long. The README's commands exactly as a user runs them: with the default features, no optimisation, and samples of the searches.
+# Long. The README's commands as a user runs them: with the default features, no optimisation, and samples of the searches.
 default_features() {
     local -x CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' THALWEG_FULL='' THALWEG_LONG=''
     (cd "$scratch" && cargo run -p thalweg-quickstart --example quickstart --manifest-path "$root/Cargo.toml")
     run_tests cargo test
-    run_tests cargo test-slow
+    cargo test-slow --no-run
+    run_tests cargo test --test=engine # the other slow suites test nothing that depends on these features
 }
 
 # Long. The comparison with other engines.
@@ -37,36 +38,43 @@ controls() {
 # Long. The same for the build that applications have.
 release_instructions() {
     has_valgrind || return 0
-    RUSTC_WORKSPACE_WRAPPER='' cargo bench --locked --package thalweg-instructions
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 cargo bench --locked --package thalweg-instructions
 }
 
 # Long. The library is type-checked for macOS and Windows, and with THALWEG_LONG also its tests and examples, and macOS on Intel.
 systems() {
-    RUSTC_WORKSPACE_WRAPPER='' nice -n $niceness .ci/systems "$scratch"
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/systems "$scratch"
 }
 
 # Long. A small test as a Windows program.
 wine() {
-    RUSTC_WORKSPACE_WRAPPER='' .ci/wine "$scratch"
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/wine "$scratch"
 }
 
 # Long. The same test on 64-bit ARM, in an emulator.
 arm() {
-    RUSTC_WORKSPACE_WRAPPER='' .ci/cross arm
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/cross arm
 }
 
 # Long. The same test and the unit tests of the system calls, with the C library of Alpine Linux.
 musl() {
-    RUSTC_WORKSPACE_WRAPPER='' .ci/cross musl
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/cross musl
 }
 
-# Release. These tests depend on timing or take minutes, so they run when all rows have ended.
+# Release. These tests wait for minutes, and need a processor whenever they wake up.
+cluster_soak() {
+    has_c_compiler || return 0
+    run_tests cargo test "${shared[@]}" --test=cluster -- --ignored queues::soak:: timeouts::
+    grep -q ' 2 passed' "$scratch/tests"
+}
+
+# Release. These tests depend on exact timing, so they run when all rows have ended.
 idle_machine() {
     has_c_compiler || return 0
     local -x RUST_TEST_THREADS=1
     THALWEG_KAFKA_GROUPS=1 run_tests filtered_tests --test=kafka live_kafka_reproduces_recorded_group_transcripts
-    run_tests cargo test "${shared[@]}" --test=cluster -- --ignored queues::soak:: queues::failover:: timeouts::
-    grep -q ' 4 passed' "$scratch/tests"
+    run_tests cargo test "${shared[@]}" --test=cluster -- --ignored queues::failover::
+    grep -q ' 2 passed' "$scratch/tests"
 }
 
 # Release. The library's present source must have had enough search.
