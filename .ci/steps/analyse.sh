@@ -35,6 +35,8 @@ features() {
     local name
     local -a selections=() alone=()
     local -i first=0 second=1
+    diff <(features_in_tests) <(features_in_tests --package thalweg) ||
+        { echo "cargo test -p thalweg needs the features that cargo test has; add them to the dev-dependency thalweg"; return 1; }
     nice -n $niceness cargo check --locked --tests --examples
     for name in ${long:+${features//,/ }}; do # each is in two selections, and no other one in the same two
         case $name in kafka | s3 | server | zstd) has_c_compiler || continue ;; esac
@@ -49,6 +51,10 @@ features() {
         echo "no default features, but $name"
         nice -n $niceness cargo rustc --profile check --locked --quiet --package thalweg --lib --no-default-features --features "$name" -- -D warnings
     done
+}
+
+features_in_tests() { # SELECTION OF PACKAGES...: prints the library's features
+    cargo tree --locked "$@" --prefix none --no-dedupe --format '{p} {f}' | grep '^thalweg v' | sort -u
 }
 
 # What users build must not need more than we promise, nor we more than what runs. Tests and benches may.
