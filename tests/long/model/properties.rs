@@ -88,7 +88,7 @@ fn partition() -> impl Strategy<Value = usize> {
 }
 
 fn at() -> impl Strategy<Value = ScriptOffset> {
-    prop_oneof![20 => 0..300u16, 1 => 0xfffe..=u16::MAX].prop_map(ScriptOffset)
+    prop_oneof![20 => 0..300u16, 6 => Just(ScriptOffset::LOG_END.0), 1 => 0xfffe..=u16::MAX].prop_map(ScriptOffset)
 }
 
 fn sent() -> impl Strategy<Value = RecordSpec> {

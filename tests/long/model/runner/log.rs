@@ -16,6 +16,8 @@ pub struct Log {
     pub segments: Vec<Segment>,
     /// All records below this offset were synced by a close or are covered by a checkpoint.
     pub synced: Offset,
+    /// Whether a deletion by offset has replaced the active segment since the broker was opened.
+    pub has_rolled_on_request: bool,
     /// The segments that the previous operation removed.
     pub removed: Vec<Segment>,
     /// Every record that was written and not lost in a crash, indexed by offset. Includes those below the log start.
@@ -62,6 +64,7 @@ impl Log {
             start: 0,
             segments: vec![Segment { base: 0, batches: Vec::new() }],
             synced: 0,
+            has_rolled_on_request: false,
             removed: Vec::new(),
             records: Vec::new(),
             open: OpenBatch::new(),

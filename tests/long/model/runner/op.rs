@@ -135,15 +135,18 @@ impl RecordTime {
 }
 
 /// An offset relative to the log's current bounds. It counts from 2 below the log start, and wraps after 2 beyond the
-/// log end. The two largest values stand for `Offset::MIN` and `Offset::MAX`.
+/// log end. The three largest values stand for the log end, `Offset::MIN` and `Offset::MAX`.
 #[derive(Clone, Copy, Debug)]
 pub struct ScriptOffset(pub u16);
 
 impl ScriptOffset {
+    pub const LOG_END: Self = ScriptOffset(0xfffd);
+
     pub fn offset(self, log_start: Offset, log_end: Offset) -> Offset {
         match self.0 {
             u16::MAX => Offset::MAX,
             0xfffe => Offset::MIN,
+            at if at == Self::LOG_END.0 => log_end,
             at => log_start - 2 + Offset::from(at) % (log_end - log_start + 5),
         }
     }

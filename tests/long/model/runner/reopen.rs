@@ -55,6 +55,7 @@ impl ScriptRun {
         (self.producer, self.consumer) = (None, None);
         self.broker.take().unwrap().close().unwrap();
         self.positions = Default::default();
+        self.logs.iter_mut().for_each(|log| log.has_rolled_on_request = false);
     }
 
     /// Applies the crash damage to the files and to the model. Returns the number of bytes that recovery should

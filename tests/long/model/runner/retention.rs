@@ -16,7 +16,11 @@ impl Log {
         if self.injected_bug == InjectedBug::ShiftStart {
             self.start = (self.start + 1).min(self.end());
         }
-        self.remove_below_start();
+        // Only the first such deletion replaces the active segment, because the segments of a script are small.
+        if self.is_active_segment_deleted() && !std::mem::replace(&mut self.has_rolled_on_request, true) {
+            self.roll();
+        }
+        self.finish_removal();
         Ok(self.start)
     }
 
@@ -40,10 +44,14 @@ impl Log {
     /// Removes the segments that lie entirely below the log start. Unlike in Kafka, this can include the active
     /// segment.
     fn remove_below_start(&mut self) {
-        if self.end() <= self.start && self.segments.last().is_some_and(|active| !active.batches.is_empty()) {
+        if self.is_active_segment_deleted() {
             self.roll();
         }
         self.finish_removal();
+    }
+
+    fn is_active_segment_deleted(&self) -> bool {
+        self.end() <= self.start && self.segments.last().is_some_and(|active| !active.batches.is_empty())
     }
 
     /// Removes the segments whose successor starts at or below the log start. Opening a log does this too, because
