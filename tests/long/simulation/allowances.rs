@@ -32,6 +32,8 @@ allowances! {
     AdmissionBeforeTopicExists,
     /// A full store accepts a record while a handler behind `take` is postponed, whose write it cannot tell from others (D41).
     AdmissionAsFollowUp,
+    /// The same, after a full disk has refused the outcome of a job. The broker postpones that job like such a handler.
+    AdmissionAfterRefusedOutcome,
     /// The store exceeds its bound by the state of groups, which no compaction frees.
     BoundWithGroupState,
     /// The store exceeds its bound by a new snapshot of the share groups' state, whose parts the lowered caps make many times larger.

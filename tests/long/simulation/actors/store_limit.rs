@@ -227,7 +227,9 @@ impl Actors<'_> {
                         || Allowance::AdmissionAfterFreeing.applies(has_freed)
                         || Allowance::AdmissionBeforeTopicExists.applies(may_await_topic)
                         || fits_in_reserve()
-                        || Allowance::AdmissionAsFollowUp.applies(may_seem_follow_up),
+                        || Allowance::AdmissionAsFollowUp.applies(may_seem_follow_up)
+                        || Allowance::AdmissionAfterRefusedOutcome
+                            .applies(self.process.faults().has_lacked_space_in("__thalweg_jobs")),
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

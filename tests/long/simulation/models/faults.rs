@@ -290,6 +290,12 @@ impl Faults {
         lock(&self.0).failures.iter().any(Failure::is_lack_of_space)
     }
 
+    /// Returns whether a write to `topic` has failed for lack of space in this process.
+    pub(crate) fn has_lacked_space_in(&self, topic: &str) -> bool {
+        let is_in_topic = |failure: &&Failure| matches!(&failure.part, Part::Partition(name, _) if name == topic);
+        lock(&self.0).failures.iter().filter(is_in_topic).any(Failure::is_lack_of_space)
+    }
+
     /// Returns whether a write to a partition has failed for lack of space in any process.
     pub(crate) fn has_ever_lacked_space(&self, place: Place) -> bool {
         lock(&self.0).have_lacked_space.iter().any(|part| part.is(place))
