@@ -171,6 +171,21 @@ fn negative_control_commit_after_a_roll_needs_each_kind_of_sync() {
     }
 }
 
+#[test]
+fn commit_after_a_roll_syncs_a_segment_that_is_too_large_for_the_journal() {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new().internal_segment_bytes(20_000));
+    let broker = open_with_journal(&scenario, small_journal());
+    let (producer, large) = (broker.producer(ProducerConfig::new().batch_size(0)).unwrap(), "x".repeat(19_000));
+    producer.send(ProducerRecord::new("t", &large).key("key").partition(0)).unwrap().detach();
+    Background::of(&broker).run_timers();
+    acknowledged.0[0].push((usize::MAX, large));
+    acknowledged.send(&scenario, &broker, 0, 1000);
+    acknowledged.0[0][0].0 = scenario.now();
+    assert!(scenario.data.join("t-0/00000000000000000001.log").exists());
+    scenario.check_every_cut(0, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
+}
+
 /// Recovery would truncate the log at a torn tail of a rolled segment.
 #[test]
 fn commit_after_a_roll_seals_a_segment_that_has_zeros_or_a_failed_append() {
