@@ -68,10 +68,12 @@ cluster_soak() {
     grep -q ' 2 passed' "$scratch/tests"
 }
 
-# Release. These tests depend on exact timing, so they run when all rows have ended.
+# Release. These tests depend on exact timing, or on the unwritten data of other programs. So they run when all rows have ended.
 idle_machine() {
     has_c_compiler || return 0
     local -x RUST_TEST_THREADS=1
+    sync
+    run_tests filtered_tests --test=simulation real_disk_keeps_all_promises
     THALWEG_KAFKA_GROUPS=1 run_tests filtered_tests --test=kafka live_kafka_reproduces_recorded_group_transcripts
     run_tests cargo test "${shared[@]}" --test=cluster -- --ignored queues::failover::
     grep -q ' 2 passed' "$scratch/tests"
