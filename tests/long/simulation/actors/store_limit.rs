@@ -222,14 +222,16 @@ impl Actors<'_> {
                 // Any write to a nearly empty topic may then be that of a handler.
                 let may_seem_follow_up =
                     has_reached_since("a handler behind `take` finds the store full", self.process.start);
+                // The broker takes writes for those of a handler for ten seconds.
+                let follows_refused_outcome =
+                    || self.process.faults().has_lacked_space_in("__thalweg_jobs", Duration::from_secs(10), start);
                 assert!(
                     before.bytes.min(after.bytes) <= limit
                         || Allowance::AdmissionAfterFreeing.applies(has_freed)
                         || Allowance::AdmissionBeforeTopicExists.applies(may_await_topic)
                         || fits_in_reserve()
                         || Allowance::AdmissionAsFollowUp.applies(may_seem_follow_up)
-                        || Allowance::AdmissionAfterRefusedOutcome
-                            .applies(self.process.faults().has_lacked_space_in("__thalweg_jobs")),
+                        || Allowance::AdmissionAfterRefusedOutcome.applies(follows_refused_outcome()),
                     "a record is accepted at {} bytes of store.max.bytes",
                     before.bytes
                 );

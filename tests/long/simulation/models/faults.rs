@@ -290,10 +290,14 @@ impl Faults {
         lock(&self.0).failures.iter().any(Failure::is_lack_of_space)
     }
 
-    /// Returns whether a write to `topic` has failed for lack of space in this process.
-    pub(crate) fn has_lacked_space_in(&self, topic: &str) -> bool {
+    /// Returns whether a write to `topic` has failed for lack of space in this process, within `time` before `now`.
+    pub(crate) fn has_lacked_space_in(&self, topic: &str, time: Duration, now: Moment) -> bool {
         let is_in_topic = |failure: &&Failure| matches!(&failure.part, Part::Partition(name, _) if name == topic);
-        lock(&self.0).failures.iter().filter(is_in_topic).any(Failure::is_lack_of_space)
+        lock(&self.0)
+            .failures
+            .iter()
+            .filter(is_in_topic)
+            .any(|it| it.is_lack_of_space() && now.time < it.at.time + time)
     }
 
     /// Returns whether a write to a partition has failed for lack of space in any process.
