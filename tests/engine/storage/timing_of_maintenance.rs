@@ -43,6 +43,24 @@ fn retention_of_a_whole_log_keeps_the_records_that_arrive_meanwhile() {
     });
 }
 
+/// The first new record joins the expired one, and the second starts another segment.
+#[test]
+fn retention_keeps_a_record_that_arrives_meanwhile_although_its_segment_rolls() {
+    with_schedules(300, || {
+        let store = TestDir::new();
+        let config = no_fsync().segment_age(Duration::from_secs(100 * 365 * 86_400)).internal_segment_bytes(1024);
+        let broker = store.open_with_topic(1, config);
+        let (sender, new) = (producer(&broker), vec![7; 600]);
+        let send = |record| sender.send(record).unwrap().wait().unwrap();
+        send(ProducerRecord::new("t", "old").timestamp(1000));
+        thread::scope(|scope| {
+            scope.spawn(|| (0..2).for_each(|_| _ = send(ProducerRecord::new("t", &new))));
+            broker.enforce_retention().unwrap();
+        });
+        assert_eq!(all_values(&broker).iter().filter(|value| **value == new).count(), 2);
+    });
+}
+
 #[test]
 fn shorter_flush_interval_replaces_a_sync_that_is_already_scheduled() {
     in_virtual_time(|| {
