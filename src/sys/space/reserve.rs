@@ -36,7 +36,7 @@ pub(crate) struct DiskSpaceReserve {
     /// Whether a write has found the disk full, and the reserved disk space has not been fully allocated again since.
     /// Reading a stale value only delays the reclaiming of disk space by one write.
     is_disk_full: AtomicBool,
-    /// The number of attempts to allocate the released disk space again. It is incremented after each attempt, while
+    /// The number of attempts to take back released space or inodes. It is incremented after each attempt, while
     /// `resources` is locked.
     reacquire_attempt_count: AtomicU64,
 }
@@ -46,9 +46,8 @@ pub(crate) struct DiskSpaceReserve {
 struct ReservedResources {
     space: Option<ReserveFile>,
     inodes: Option<SpareInodeFiles>,
-    /// Number of operations that are making their last attempt on a full disk, after releasing all the reserved space
-    /// that they may use. While it is nonzero, no thread may allocate the released space again.
-    operations_in_final_retry: usize,
+    /// The number of live [`ExclusiveRetry`] guards. While it is nonzero, no thread may take back what was released.
+    exclusive_retries: usize,
 }
 
 #[derive(Debug)]
@@ -94,7 +93,7 @@ impl DiskSpaceReserve {
         let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base_bytes < file.base_target_bytes));
         let mut inodes = SpareInodeFiles::open(disk, dir);
         inodes.reacquire();
-        let held = Mutex::new(ReservedResources { space, inodes: Some(inodes), operations_in_final_retry: 0 });
+        let held = Mutex::new(ReservedResources { space, inodes: Some(inodes), exclusive_retries: 0 });
         DiskSpaceReserve { resources: held, is_disk_full, ..DiskSpaceReserve::default() }
     }
 
@@ -162,24 +161,23 @@ impl DiskSpaceReserve {
         mut work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
+        let (attempts, mut exclusive_retry) = (self.reacquire_attempt_count.load(Ordering::Acquire), None);
         loop {
-            let attempts = self.reacquire_attempt_count.load(Ordering::Acquire);
             let outcome = work();
             if !outcome.as_ref().is_err_and(&is_out_of_space) {
                 return outcome;
             }
-            if self.release_some_space(allowance) {
-                continue;
+            let has_released = self.release_some_space(allowance); // waits for an attempt that is not counted yet
+            // Another thread that allocates the reserve again can briefly take all free space, and takes back each released
+            // step. Work that needs several steps would then retry forever.
+            let was_disturbed =
+                exclusive_retry.is_none() && self.reacquire_attempt_count.load(Ordering::Acquire) != attempts;
+            if was_disturbed {
+                exclusive_retry = Some(ExclusiveRetry::begin(self));
             }
-            if self.reacquire_attempt_count.load(Ordering::Acquire) == attempts {
+            if !has_released && !was_disturbed {
                 return outcome;
             }
-            // Another thread tried to allocate the reserved disk space again while `work` ran. Such an attempt can
-            // briefly take all free space, which may be why `work` failed. Block those attempts, and retry one last
-            // time.
-            self.resources.lock().operations_in_final_retry += 1;
-            let _last = FinalRetryGuard(self);
-            return work();
         }
     }
 
@@ -239,11 +237,11 @@ impl DiskSpaceReserve {
     }
 
     fn reacquire_locked(&self, held: &mut ReservedResources) -> io::Result<()> {
-        if let Some(inodes) = &mut held.inodes {
-            inodes.reacquire();
+        if held.exclusive_retries == 0 && held.inodes.as_mut().is_some_and(SpareInodeFiles::reacquire) {
+            self.reacquire_attempt_count.fetch_add(1, Ordering::AcqRel);
         }
         if let Some(file) = held.space.as_mut().filter(|file| !file.is_fully_allocated()) {
-            if 0 < held.operations_in_final_retry {
+            if 0 < held.exclusive_retries {
                 return if file.len < file.target_len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
             }
             let taken = file.reacquire();
@@ -260,7 +258,7 @@ impl DiskSpaceReserve {
     pub(crate) fn reacquire_available_space(&self) {
         let mut held = self.resources.lock();
         if self.reacquire_locked(&mut held).is_err()
-            && held.operations_in_final_retry == 0
+            && held.exclusive_retries == 0
             && let Some(file) = &mut held.space
         {
             while file.len < file.target_len()
@@ -292,12 +290,19 @@ impl DiskSpaceReserve {
     }
 }
 
-/// A guard that decrements `operations_in_final_retry` when an operation's last attempt ends, even by a panic.
-struct FinalRetryGuard<'a>(&'a DiskSpaceReserve);
+/// Keeps other threads from taking back the released space and inodes until it is dropped.
+struct ExclusiveRetry<'a>(&'a DiskSpaceReserve);
 
-impl Drop for FinalRetryGuard<'_> {
+impl<'a> ExclusiveRetry<'a> {
+    fn begin(reserve: &'a DiskSpaceReserve) -> Self {
+        reserve.resources.lock().exclusive_retries += 1;
+        ExclusiveRetry(reserve)
+    }
+}
+
+impl Drop for ExclusiveRetry<'_> {
     fn drop(&mut self) {
-        self.0.resources.lock().operations_in_final_retry -= 1;
+        self.0.resources.lock().exclusive_retries -= 1;
     }
 }
 
@@ -469,6 +474,35 @@ mod tests {
             7,
             "the other half should still be available"
         );
+    }
+
+    /// Restores the reserve during each attempt, as a producer does whose sends the full disk refuses.
+    fn write_while_reserve_is_restored(
+        fixture: &ReserveFixture,
+        reserve: &DiskSpaceReserve,
+        bytes: u64,
+    ) -> io::Result<()> {
+        let mut attempts = 0;
+        reserve.retry_io_releasing_space(|| {
+            attempts += 1;
+            assert!(attempts < 100, "the retries must end");
+            let _ = reserve.restore_if_depleted();
+            if bytes <= RESERVE_LEN - fixture.len() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        })
+    }
+
+    #[test]
+    fn large_write_gets_its_space_although_other_threads_restore_the_reserve() {
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
+        if fixture.len() == 0 {
+            return skip("this file system cannot preallocate");
+        }
+        let files = fixture.files();
+        write_while_reserve_is_restored(&fixture, &reserve, RESERVE_LEN).unwrap();
+        write_while_reserve_is_restored(&fixture, &reserve, RESERVE_LEN + 1).unwrap_err();
+        reserve.restore_if_depleted().unwrap();
+        assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN, files));
     }
 
     #[test]

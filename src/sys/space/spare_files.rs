@@ -41,13 +41,15 @@ impl SpareInodeFiles {
         false
     }
 
-    /// Recreates the missing spare files, as far as inodes are available.
-    pub(in crate::sys) fn reacquire(&mut self) {
+    /// Recreates the missing spare files, as far as inodes are available. Returns whether it has created any.
+    pub(in crate::sys) fn reacquire(&mut self) -> bool {
+        let before = self.left;
         while self.left < SPARE_INODE_FILE_COUNT
             && self.disk.open(&self.dir.join(spare_file_name(self.left)), OpenMode::Create).is_ok()
         {
             self.left += 1;
         }
+        before < self.left
     }
 }
 
