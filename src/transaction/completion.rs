@@ -87,14 +87,20 @@ impl TransactionCoordinator {
         operation.update(&mut operation.lock(), decide)
     }
 
-    /// Ends the transaction if its deadline has passed.
-    pub(super) fn end_if_deadline_passed(&self, entry: &TransactionEntry, now: Instant) -> Result<()> {
+    /// Ends the transaction if its deadline has passed. It waits for another operation on the id until `wait_until`, or without
+    /// limit if that is `None`.
+    pub(super) fn end_if_deadline_passed(
+        &self,
+        entry: &TransactionEntry,
+        now: Instant,
+        wait_until: Option<Instant>,
+    ) -> Result<()> {
         let due = || {
             Some(entry.lock())
                 .filter(|guard| guard.forced_end_deadline.is_some_and(|due| due <= now))
                 .map(|guard| guard.metadata.producer)
         };
-        let Some(operation) = due().and_then(|_| entry.begin_operation(Some(now)).ok()) else { return Ok(()) };
+        let Some(operation) = due().and_then(|_| entry.begin_operation(wait_until).ok()) else { return Ok(()) };
         let Some(producer) = due() else { return Ok(()) }; // the producer ended it in the meantime
         tracing::info!(
             "the coordinator is ending the transaction of transactional.id {} without its producer",
@@ -213,13 +219,13 @@ impl TransactionCoordinator {
         }
         Ok(())
     }
-}
 
-impl TimerTask for TransactionCoordinator {
-    fn run(&self, now: Instant) -> Option<Instant> {
+    /// Does the work that is due for each transactional id, and returns when more will be.
+    pub(super) fn check_entries(&self, now: Instant, wait_until: Option<Instant>) -> Option<Instant> {
         let check_entry = |entry: &Arc<TransactionEntry>| {
             self.finish_staged_commits(entry);
-            if let Err(error) = self.end_if_deadline_passed(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
+            let ended = self.end_if_deadline_passed(entry, now, wait_until);
+            if let Err(error) = ended.and_then(|()| self.expire_if_idle(entry, now)) {
                 tracing::warn!(
                     "cannot end the transaction of transactional.id {} or expire the id, will retry: {error}",
                     entry.id
@@ -231,6 +237,12 @@ impl TimerTask for TransactionCoordinator {
             }
         };
         self.all_entries().iter().map(check_entry).min()
+    }
+}
+
+impl TimerTask for TransactionCoordinator {
+    fn run(&self, now: Instant) -> Option<Instant> {
+        self.check_entries(now, Some(now))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
 use crate::topic::{TRANSACTION_STATE_TOPIC, Topics, partition_for_group};
 use crate::types::TopicPartition;
-use crate::wait::{Timer, TimerTask};
+use crate::wait::Timer;
 
 /// The interval between checks for expired transactional ids, as in Kafka.
 pub(super) const ID_EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -188,7 +188,7 @@ impl TransactionCoordinator {
     /// whose commit was already decided is committed, and the others are aborted. For transactions that stay open,
     /// appends state records with all offsets acknowledged so far. These records are synced when the topics are closed.
     pub(crate) fn close(&self) {
-        self.run(self.clock.instant());
+        self.check_entries(self.clock.instant(), None); // waits for an abort that the timer has begun
         for entry in self.all_entries() {
             let producer = entry.lock().metadata.producer;
             if let Ok(mut guard) = entry.lock_for_producer(producer)

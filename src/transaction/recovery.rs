@@ -143,7 +143,7 @@ impl TransactionCoordinator {
                 guard.forced_end_deadline = Some(now);
             }
             drop(guard);
-            self.end_if_deadline_passed(entry, now).unwrap_or_else(|error| log_recovery_failure(&error));
+            self.end_if_deadline_passed(entry, now, Some(now)).unwrap_or_else(|error| log_recovery_failure(&error));
         }
         Ok(())
     }

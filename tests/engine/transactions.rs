@@ -18,6 +18,7 @@ use crate::search_size::search_size;
 use crate::share::delivery;
 use crate::support::{
     SimulatedBroker, TestDir, WakeCounter, eventually, no_fsync, open, open_read_only, ready, send_each, tp,
+    with_schedules,
 };
 
 const LONG: Duration = Duration::from_secs(30);
@@ -640,4 +641,18 @@ fn timeout_counts_from_the_first_partition_of_a_transaction() {
     }
     let error = producer.commit_transaction().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::TransactionAbortable { .. }), "{error}");
+}
+
+#[test]
+fn close_waits_for_an_abort_that_the_timer_has_begun() {
+    with_schedules(30, || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let producer = begin(&broker, "id");
+        write(&producer, 0, "aborted");
+        drop(producer); // wakes the timer
+        broker.close().unwrap();
+        let reader = open_read_only(store.dir.path()).unwrap();
+        assert_eq!(reader.partition(&tp(0)).unwrap().log_end().unwrap(), 2, "the marker must follow the record");
+    });
 }

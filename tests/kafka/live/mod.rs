@@ -247,9 +247,7 @@ fn kafka_reads_thalweg_transactions() {
         let offsets = [(TopicPartition::new("t", 0), OffsetAndMetadata::new(number))];
         producer.send_offsets_to_transaction(&offsets, &group).unwrap();
     }
-    // The close aborts both transactions, but does not wait for an abort that the timer has begun. The next open completes that one.
     broker.close().unwrap();
-    Broker::open(dir.path()).unwrap().close().unwrap();
     let state = dir.path().join("__transaction_state-47/00000000000000000000.log"); // Kafka's partition for transactional id "a"
     let dump = ["kafka.tools.DumpLogSegments", "--transaction-log-decoder", "--files", state.to_str().unwrap()];
     let Some(dumped) = script("run.sh", &dump).as_ref().map(text) else { return };
