@@ -230,7 +230,6 @@ impl FinishedJobRemoval<'_> {
         else {
             return Ok(());
         };
-        self.cleaner.resolve_interrupted_replacement()?;
         self.cleaner.allow_offset_gaps_below(end)?;
         let mut filter = self.cleaner.finished_jobs_filter(self.unfinished, end, self.now)?;
         for rewrite in plain {
