@@ -1,7 +1,7 @@
 //! The settings of a log, which can change while it is in use.
 //!
-//! The settings are replaced under the writer lock, so they cannot change during an append. A segment keeps the
-//! capacity and index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
+//! The settings are replaced under the deletion lock and the writer lock, so they cannot change during a deletion or an append.
+//! A segment keeps the capacity and index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
 
 use super::log::{Log, LogContext};
 use super::retention::usage::DiskUsage;
@@ -27,6 +27,8 @@ impl Log {
     /// a change from `fsync`, records that were waiting for a sync become visible immediately, unless a sync has
     /// failed.
     pub(crate) fn alter_config(&self, config: &Arc<TopicConfig>) {
+        // A deletion that combined old and new settings could remove records that both protect.
+        let _no_deletion = self.retention.lock_settings(self);
         // Hold the writer lock throughout. When durability changes from `fsync`, all unsynced records must become
         // visible before the next append, because a later segment must not have visible records while an earlier one
         // has hidden ones.

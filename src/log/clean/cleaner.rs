@@ -142,7 +142,9 @@ impl<'a> Cleaner<'a> {
         let log = self.log;
         self.resolve_interrupted_replacement()?;
         log.seal_rolled_segments()?;
+        let settings = log.retention.lock_settings(log);
         let cleanable = log.cleanable_range(now)?.ok_or(CleanerAbort::Cancelled)?;
+        drop(settings);
         let CleanableRange { first_dirty_offset: first_dirty, first_uncleanable_offset: cleanable_end, .. } = cleanable;
         let mut progress = CompactionProgress::of(log, now);
         let earlier_run = progress.unfinished_run.filter(|run| run.cleaned_below <= cleanable_end);

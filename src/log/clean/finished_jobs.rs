@@ -12,6 +12,7 @@ use super::filter::CompactionRecordFilter;
 use super::swap::SegmentGroup;
 use crate::cap::Cap;
 use crate::collections::{HashMap, SharedSort};
+use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
 use crate::log::retention::delete_segments::is_past_retention;
@@ -168,6 +169,7 @@ impl Log {
         urgency: SpaceReclaimUrgency,
         now: Timestamp,
     ) -> Result<u64> {
+        let settings = Arc::clone(&self.config());
         let start =
             if urgency == SpaceReclaimUrgency::Erasure { self.view.load().first_base() } else { self.log_start() };
         let offsets = start..self.log_end();
@@ -181,6 +183,7 @@ impl Log {
         let mut removal = FinishedJobRemoval {
             log: self,
             cleaner: &cleaner,
+            settings,
             unfinished,
             urgency,
             now,
@@ -198,6 +201,8 @@ impl Log {
 struct FinishedJobRemoval<'a> {
     log: &'a Log,
     cleaner: &'a Cleaner<'a>,
+    /// The settings before the first decision. A plan that has read others too may remove records that both protect.
+    settings: Arc<TopicConfig>,
     unfinished: &'a UnfinishedJobOffsets,
     urgency: SpaceReclaimUrgency,
     now: Timestamp,
@@ -409,7 +414,10 @@ impl FinishedJobRemoval<'_> {
 
         // A share group that starts or is reset during the rewrite may need records that the rewrite treats as
         // finished. This closure detects that case, so that the rewrite can be cancelled.
-        let is_current = |_| log.share_group_reset_count() == self.unfinished.share_group_reset_count;
+        let is_current = |_| {
+            log.share_group_reset_count() == self.unfinished.share_group_reset_count
+                && Arc::ptr_eq(&log.config(), &self.settings)
+        };
         self.freed_bytes += self.cleaner.rewrite_group(group, filter, &is_current)?.unwrap_or(0);
         Ok(())
     }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use thalweg::queue::QueueConfig;
 use thalweg::scheduler::thread;
 use thalweg::simulation::Background;
-use thalweg::{BrokerConfig, Durability, ErrorKind, ProducerRecord, TopicConfig};
+use thalweg::{Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, ProducerRecord, TopicConfig};
 
 use crate::support::{
     SimulatedBroker, TestDir, all_values, in_virtual_time, no_fsync, producer, send_each, tp, with_schedules,
@@ -58,6 +59,65 @@ fn retention_keeps_a_record_that_arrives_meanwhile_although_its_segment_rolls() 
             broker.enforce_retention().unwrap();
         });
         assert_eq!(all_values(&broker).iter().filter(|value| **value == new).count(), 2);
+    });
+}
+
+/// Runs `maintain` repeatedly while the settings change. Neither set of settings allows the removal of a record.
+fn assert_change_of_settings_removes_nothing(
+    old: fn() -> TopicConfig,
+    new: fn() -> TopicConfig,
+    maintain: fn(&Broker),
+) {
+    with_schedules(200, move || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, old().internal_segment_bytes(1024));
+        let sender = producer(&broker);
+        (0..4).for_each(|_| _ = sender.send(ProducerRecord::new("t", &[7; 600]).key("k")).unwrap().wait().unwrap());
+        thread::scope(|scope| {
+            let change = scope.spawn(|| broker.alter_topic("t", new()).unwrap());
+            while !change.is_finished() {
+                maintain(&broker);
+            }
+        });
+        assert_eq!(all_values(&broker).len(), 4);
+    });
+}
+
+#[test]
+fn retention_does_not_combine_old_and_new_settings() {
+    assert_change_of_settings_removes_nothing(
+        || no_fsync().retention(None),
+        || no_fsync().retention(Some(Duration::ZERO)).retention_share_hold(true),
+        |broker| _ = broker.enforce_retention().unwrap(),
+    );
+}
+
+#[test]
+fn compaction_does_not_combine_old_and_new_settings() {
+    assert_change_of_settings_removes_nothing(
+        || no_fsync().cleanup_policy(CleanupPolicy::Compact).min_compaction_lag(Duration::from_secs(86_400)),
+        no_fsync,
+        |broker| _ = broker.compact_now().unwrap(),
+    );
+}
+
+#[test]
+fn removal_of_finished_jobs_does_not_combine_old_and_new_settings() {
+    with_schedules(100, || {
+        let store = TestDir::new();
+        let broker = store.open();
+        let old = no_fsync().retention(None).retention_share_hold(true).internal_segment_bytes(1 << 20);
+        let queue = broker.queue_with("t", QueueConfig::new().topic(old.clone())).unwrap();
+        queue.push_all([[7; 40_000]; 3]).unwrap().wait().unwrap();
+        queue.work_until_empty(1, |_| ()).unwrap();
+        let new = old.retention(Some(Duration::ZERO)).retention_share_hold(false).retention_groups(&["reader"]);
+        thread::scope(|scope| {
+            let change = scope.spawn(|| broker.alter_topic("t", new).unwrap());
+            while !change.is_finished() {
+                broker.enforce_retention().unwrap();
+            }
+        });
+        assert_eq!(all_values(&broker).len(), 3);
     });
 }
 
