@@ -104,10 +104,24 @@ impl ShareGroups {
         self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose().map(drop)
     }
 
-    /// Returns whether the topic of `queue` is a dead-letter topic with letters that nobody has redriven or discarded.
+    /// Returns whether the topic of `queue` is a dead-letter topic with letters that nobody has redriven or discarded, or one
+    /// that another group can still write to.
     fn holds_letters_of_other_queue(&self, queue: &str) -> Result<bool> {
         let Some(topic) = self.context.topics.find(queue)? else { return Ok(false) };
-        Ok(self.readers().is_dead_letter_topic(queue, topic.config()) && self.has_unhandled_letters(queue)?)
+        let is_dead_letter_topic = self.readers().is_dead_letter_topic(queue, topic.config());
+        Ok(is_dead_letter_topic
+            && (self.is_written_by_other_group(queue, queue)? || self.has_unhandled_letters(queue)?))
+    }
+
+    /// Returns whether another group than `queue` sends its dead letters to the topic `letters`. Call this before looking for letters,
+    /// or one could arrive in between.
+    fn is_written_by_other_group(&self, letters: &str, queue: &str) -> Result<bool> {
+        for group in self.all().iter().filter(|group| *group.name != *queue) {
+            if self.dead_letter_topic(&group.name)?.is_some_and(|other| other == letters) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn has_unhandled_letters(&self, letters: &str) -> Result<bool> {
@@ -132,7 +146,7 @@ impl ShareGroups {
         }
         let (coordinator, redrives) = (&self.context.coordinator, redrive_tracking_group_id(letters));
         coordinator.check_all_groups_loaded()?;
-        if self.has_unhandled_letters(letters)? {
+        if self.is_written_by_other_group(letters, queue)? || self.has_unhandled_letters(letters)? {
             return Ok(true);
         }
         let mut is_used = coordinator
@@ -142,9 +156,6 @@ impl ShareGroups {
             .any(|it| it.partition.topic() == letters);
         for (group, topics) in coordinator.topics_with_share_state_by_group() {
             is_used |= group != redrives && topics.iter().any(|topic| topic.name == letters);
-        }
-        for group in self.all().iter().filter(|group| *group.name != *queue) {
-            is_used |= self.dead_letter_topic(&group.name)?.is_some_and(|other| other == letters);
         }
         Ok(is_used)
     }

@@ -12,7 +12,7 @@ use thalweg::{
 };
 
 use crate::share::delivery::SimulatedDir;
-use crate::support::{TestDir, in_virtual_time};
+use crate::support::{TestDir, in_virtual_time, with_schedules};
 
 /// Rejects every available job, and writes the dead letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
@@ -290,5 +290,24 @@ fn close_writes_the_letters_that_wait_behind_a_running_write() {
         }
         broker.close().unwrap();
         assert_eq!(offsets(&open()), [0, 1]);
+    });
+}
+
+#[test]
+fn deletion_of_the_queue_of_letters_keeps_a_letter_that_arrives_meanwhile() {
+    with_schedules(60, || {
+        let store = TestDir::new();
+        let broker = store.open();
+        let queue = broker.queue("q").unwrap();
+        drop(broker.queue("dlq.q").unwrap());
+        queue.job("job").push().wait().unwrap();
+        let job = queue.take(Duration::from_secs(1)).unwrap().unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| job.reject("never").detach());
+            thread::sleep(Duration::from_micros(100));
+            broker.delete_queue("dlq.q").unwrap();
+        });
+        thread::sleep(Duration::from_secs(2));
+        assert_eq!(broker.dead_letters("q").unwrap().len(), 1);
     });
 }
