@@ -22,7 +22,9 @@ calls! {
         broker.create_topic(&name, partitions, TopicConfig::from_stored_properties(with_borrowed_properties(&config))?)
     };
     62 Idempotent AlterTopic { name: String, config: Properties } -> TopicDescription = |broker: &Broker| {
-        broker.alter_topic(&name, keep_unmentioned_settings(broker.topic(&name)?.config(), &config)?)
+        broker.engine().check_topic_is_mutable(&name)?;
+        let change = |current: &_| keep_unmentioned_settings(current, &config).map(Some);
+        Ok(broker.engine().topics.alter_with(&name, &change)?.describe())
     };
     63 AtMostOnce CreatePartitions { name: String, count: i32 } -> TopicDescription = |broker: &Broker| {
         broker.create_partitions(&name, count)

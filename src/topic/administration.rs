@@ -132,6 +132,15 @@ impl Topics {
         Ok(topic)
     }
 
+    /// Raises `segment.bytes` of a topic, unless a batch of `batch_bytes` fits into a segment.
+    pub(crate) fn fit_segments_to_batch(&self, name: &str, batch_bytes: u64) -> Result<()> {
+        let raise = |current: &TopicConfig| {
+            let is_too_small = current.get_segment_bytes() < batch_bytes;
+            Ok(is_too_small.then(|| current.clone().segment_bytes(batch_bytes.max(1 << 20))))
+        };
+        self.alter_with(name, &raise).map(drop)
+    }
+
     /// Gives `topic` the settings of the topic `source`, unless it has them.
     pub(crate) fn copy_settings(&self, source: &str, topic: Arc<Topic>) -> Result<Arc<Topic>> {
         let change = |current: &TopicConfig| {

@@ -172,6 +172,24 @@ fn rejected_and_validate_only_requests_change_nothing() {
 }
 
 #[test]
+fn incremental_change_of_settings_keeps_a_concurrent_change() {
+    let server = serve(ServerConfig::new());
+    let mut wire = WireClient::to(&server);
+    std::thread::scope(|scope| {
+        let requests = scope.spawn(move || {
+            for _ in 0..200 {
+                assert_eq!(wire.round_trip(1, &alter_config("t", 0, "retention.ms", "1")).responses[0].error_code, 0);
+            }
+        });
+        for limit in (100_000..).take_while(|_| !requests.is_finished()) {
+            server.broker().alter_topic("t", TopicConfig::new().retention_bytes(Some(limit))).unwrap();
+            std::thread::sleep(Duration::from_millis(1)); // lets a request store its settings
+            assert_eq!(server.broker().topic("t").unwrap().config().get_retention_bytes(), Some(limit));
+        }
+    });
+}
+
+#[test]
 fn describe_topic_partitions_pages_list_each_partition_once() {
     let server = serve(ServerConfig::new());
     server.broker().create_topic("u", 3, TopicConfig::new()).unwrap();

@@ -15,7 +15,9 @@ pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Resul
     for topic in config.local_topics(engine)? {
         let settings = topic.config();
         if settings.get_retention().is_some() || settings.get_retention_bytes().is_some() {
-            engine.topics.alter(topic.name(), settings.clone().retention(None).retention_bytes(None))?;
+            engine
+                .topics
+                .alter_with(topic.name(), &|current| Ok(Some(current.clone().retention(None).retention_bytes(None))))?;
         }
     }
     Ok(())

@@ -3,6 +3,8 @@
 //! A topic stores a value for every key. A value is reported as set for the topic if it was given explicitly, or if it
 //! differs from the server's default, as in topics that an older release created.
 
+use std::cell::Cell;
+
 use super::broker_configs::broker_settings;
 use super::group_configs;
 use super::metadata::{find_topic, visible_topic_names};
@@ -204,7 +206,7 @@ fn alter(
     resource_type: i8,
     name: &str,
     validate_only: bool,
-    change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, ApiError>,
+    change: impl Fn(&TopicConfig) -> Result<TopicConfig, ApiError>,
 ) -> Result<(), ApiError> {
     if resource_type == RESOURCE_TYPE_GROUP {
         return Err(ApiError::invalid_request("group settings can only be changed with IncrementalAlterConfigs"));
@@ -220,10 +222,14 @@ fn alter(
     if SHORT_SETTINGS_BYTES < config.explicit_value_bytes() && 0 < settings_bytes {
         client.lock_topic_growth().check(TopicTotals { settings_bytes, ..TopicTotals::default() })?;
     }
-    if !validate_only {
-        client.engine().alter_topic(name, config)?;
+    if validate_only {
+        return Ok(());
     }
-    Ok(())
+    // Storing `config` would undo any change that another thread has made since.
+    let refusal = Cell::new(None);
+    let apply = |current: &_| Ok(change(current).map_err(|error| refusal.set(Some(error))).ok());
+    client.engine().topics.alter_with(name, &apply)?;
+    refusal.take().map_or(Ok(()), Err)
 }
 
 /// Returns the server's default topic configuration with the `given` settings applied.

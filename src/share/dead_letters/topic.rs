@@ -104,7 +104,7 @@ pub(crate) fn finish_dead_letter_or_redriven_record<'b>(
     if is_exempt_from_size_limit && config.get_segment_bytes() < size as u64 {
         let name = target.name().topic();
         tracing::warn!("raising segment.bytes of {name} for a record of {size} bytes");
-        topics.alter(name, config.segment_bytes((size as u64).max(1 << 20)))?;
+        topics.fit_segments_to_batch(name, size as u64)?;
     }
     Ok(batch)
 }

@@ -311,3 +311,27 @@ fn deletion_of_the_queue_of_letters_keeps_a_letter_that_arrives_meanwhile() {
         assert_eq!(broker.dead_letters("q").unwrap().len(), 1);
     });
 }
+
+#[test]
+fn redrive_that_raises_segment_bytes_keeps_a_concurrent_change_of_settings() {
+    in_virtual_time(|| {
+        let (store, disk) = (TestDir::new(), SimulatedDisk::new());
+        let broker = disk.open_broker_with_threads(store.dir.path(), BrokerConfig::new()).unwrap();
+        let queue =
+            broker.queue_with("q", QueueConfig::new().topic(TopicConfig::new().max_message_bytes(2 << 20))).unwrap();
+        queue.job(vec![7; 1_100_000]).push().wait().unwrap();
+        queue.take(Duration::from_secs(1)).unwrap().unwrap().reject("never").wait().unwrap();
+        thread::sleep(Duration::from_secs(1));
+        let settings = || broker.topic("q").unwrap().config().clone();
+        let (small, retention) = (settings().segment_bytes(1 << 20), Some(Duration::from_secs(12_345)));
+        broker.alter_topic("q", small.clone()).unwrap();
+        broker.redrive("q", |_| false, None).unwrap(); // creates the group, which would wait for the change
+        disk.set_sync_time(Duration::from_secs(1));
+        thread::scope(|scope| {
+            scope.spawn(|| broker.alter_topic("q", small.retention(retention)).unwrap());
+            thread::sleep(Duration::from_millis(500));
+            assert_eq!(broker.redrive("q", |_| true, None).unwrap().sent, 1);
+        });
+        assert_eq!(settings().get_retention(), retention);
+    });
+}
