@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::rejected::append_dead_letter;
+use super::rejected::{append_dead_letter, key_of};
 use crate::broker::Engine;
 use crate::error::{Error, Result};
 use crate::record::Record;
@@ -39,10 +39,6 @@ struct UnreportedRecords {
     /// The target's retention.
     retention: Duration,
     are_copied: bool,
-}
-
-fn key_of(partition: &Partition) -> (Uuid, i32) {
-    (partition.topic_id(), partition.name().partition())
 }
 
 fn advise_on_space(error: Error) -> Error {

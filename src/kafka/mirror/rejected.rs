@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use uuid::Uuid;
+
 use super::config::MirrorConfig;
 use crate::broker::Engine;
 use crate::error::{Error, ErrorKind, Result};
@@ -9,7 +11,7 @@ use crate::queue::{origin_headers, to_consumed_record};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::get_or_create_dead_letter_topic;
 use crate::sync::Arc;
-use crate::topic::{Patience, PendingWrite, Refusal, SpaceRequest, WriteKind};
+use crate::topic::{Partition, Patience, PendingWrite, Refusal, SpaceRequest, WriteKind};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The group name under which the mirror's dead letters are listed.
@@ -22,6 +24,11 @@ pub(super) const DEFAULT_BATCH_BYTES: i64 = 1_000_000;
 /// success. The limit is lifted once it reaches this value.
 const RECORDS_PER_TRANSACTION_LIMIT_MAX: usize = 100_000;
 
+/// Identifies a partition. Its name would also match a later topic, whose records at the same offsets are other ones.
+pub(super) fn key_of(partition: &Partition) -> (Uuid, i32) {
+    (partition.topic_id(), partition.name().partition())
+}
+
 /// Tracks rejected records across transactions.
 ///
 /// A cluster can reject a whole batch because of one record. To find that record, the mirror halves the number of
@@ -33,9 +40,9 @@ pub(super) struct RejectionTracker {
     /// Maximum number of records per transaction, for each partition that has a limit.
     records_per_transaction_limits: HashMap<TopicPartition, usize>,
     /// Records that were rejected individually, with the number of attempts and the last reason.
-    attempt_counts_and_reasons: HashMap<(TopicPartition, Offset), (u32, String)>,
+    attempt_counts_and_reasons: HashMap<((Uuid, i32), Offset), (u32, String)>,
     /// Records that are in the dead-letter topic but not yet covered by a checkpoint on the cluster.
-    dead_lettered: HashSet<(TopicPartition, Offset)>,
+    dead_lettered: HashSet<((Uuid, i32), Offset)>,
 }
 
 impl Default for RejectionTracker {
@@ -56,8 +63,8 @@ impl RejectionTracker {
     }
 
     /// Counts a rejection of the record at `offset`.
-    pub(super) fn on_record_rejected(&mut self, partition: &TopicPartition, offset: Offset, why: &str) {
-        let (tries, reason) = self.attempt_counts_and_reasons.entry((partition.clone(), offset)).or_default();
+    pub(super) fn on_record_rejected(&mut self, partition: &Partition, offset: Offset, why: &str) {
+        let (tries, reason) = self.attempt_counts_and_reasons.entry((key_of(partition), offset)).or_default();
         *tries += 1;
         why.clone_into(reason);
     }
@@ -72,38 +79,38 @@ impl RejectionTracker {
     pub(super) fn attempts_and_reason_if_exhausted(
         &self,
         config: &MirrorConfig,
-        partition: &TopicPartition,
+        partition: &Partition,
         offset: Offset,
     ) -> Option<(u32, &str)> {
         if self.attempt_counts_and_reasons.is_empty() {
             return None;
         }
-        let (count, why) = self.attempt_counts_and_reasons.get(&(partition.clone(), offset))?;
+        let (count, why) = self.attempt_counts_and_reasons.get(&(key_of(partition), offset))?;
         (config.max_attempts <= *count).then_some((*count, why))
     }
 
     /// Returns whether the record has already been written to the dead-letter topic.
-    pub(super) fn is_dead_lettered(&self, partition: &TopicPartition, offset: Offset) -> bool {
-        self.dead_lettered.contains(&(partition.clone(), offset))
+    pub(super) fn is_dead_lettered(&self, partition: &Partition, offset: Offset) -> bool {
+        self.dead_lettered.contains(&(key_of(partition), offset))
     }
 
     /// Marks the record as durably dead-lettered, so that it is skipped from now on.
-    pub(super) fn mark_dead_lettered(&mut self, partition: &TopicPartition, offset: Offset) {
-        self.dead_lettered.insert((partition.clone(), offset));
+    pub(super) fn mark_dead_lettered(&mut self, partition: &Partition, offset: Offset) {
+        self.dead_lettered.insert((key_of(partition), offset));
     }
 
     /// Handles a committed transaction: doubles the number of records that `partition` may send per transaction, and
     /// forgets rejections below `offset`, since those records are all replicated or dead-lettered.
-    pub(super) fn on_commit(&mut self, partition: &TopicPartition, offset: Offset) {
-        if let Some(limit) = self.records_per_transaction_limits.get_mut(partition) {
+    pub(super) fn on_commit(&mut self, partition: &Partition, offset: Offset) {
+        if let Some(limit) = self.records_per_transaction_limits.get_mut(partition.name()) {
             *limit = limit.saturating_mul(2);
             if RECORDS_PER_TRANSACTION_LIMIT_MAX <= *limit {
-                self.records_per_transaction_limits.remove(partition);
+                self.records_per_transaction_limits.remove(partition.name());
             }
         }
         if !self.attempt_counts_and_reasons.is_empty() {
-            self.attempt_counts_and_reasons.retain(|(of, at), _| of != partition || offset <= *at);
-            self.dead_lettered.retain(|(of, at)| of != partition || offset <= *at);
+            self.attempt_counts_and_reasons.retain(|(of, at), _| *of != key_of(partition) || offset <= *at);
+            self.dead_lettered.retain(|(of, at)| *of != key_of(partition) || offset <= *at);
         }
     }
 }
@@ -142,10 +149,32 @@ pub(super) fn append_dead_letter(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::broker::Broker;
+    use crate::config::TopicConfig;
+
+    fn create_partition(broker: &Broker) -> Arc<Partition> {
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        broker.partition(&TopicPartition::new("t", 0)).unwrap()
+    }
+
+    #[test]
+    fn rejection_does_not_apply_to_a_recreated_topic() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, config) = (Broker::open(dir.path()).unwrap(), MirrorConfig::new("h:1").max_attempts(1));
+        let (old, mut rejections) = (create_partition(&broker), RejectionTracker::default());
+        rejections.on_record_rejected(&old, 7, "large");
+        rejections.mark_dead_lettered(&old, 7);
+        broker.delete_topic("t").unwrap();
+        let new = create_partition(&broker);
+        assert_eq!(rejections.attempts_and_reason_if_exhausted(&config, &new, 7), None);
+        assert!(!rejections.is_dead_lettered(&new, 7));
+    }
 
     #[test]
     fn halving_the_transaction_size_isolates_the_rejected_record() {
-        let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").max_attempts(2));
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let (partition, bad, config) = (create_partition(&broker), 700, MirrorConfig::new("h:1").max_attempts(2));
         let (mut rejections, mut next, mut transactions) = (RejectionTracker::default(), 0, 0);
         while next < 1000 {
             transactions += 1;
@@ -157,14 +186,14 @@ mod tests {
                 next += 1;
                 continue;
             }
-            let count = rejections.records_per_transaction_limit(&partition).min(1000 - next as usize);
+            let count = rejections.records_per_transaction_limit(partition.name()).min(1000 - next as usize);
             let end = next + count as Offset;
             if (next..end).contains(&bad)
                 && rejections.attempts_and_reason_if_exhausted(&config, &partition, bad).is_none()
             {
                 match count {
                     1 => rejections.on_record_rejected(&partition, bad, "large"),
-                    _ => rejections.on_batch_rejected(&partition, count),
+                    _ => rejections.on_batch_rejected(partition.name(), count),
                 }
             } else {
                 next = end.min(if next < bad { bad } else { end });

@@ -78,7 +78,7 @@ impl Mirror {
         }
         outcome?;
         source.mark_committed(|partition, offset| {
-            rejections.on_commit(partition.name(), offset);
+            rejections.on_commit(partition, offset);
             self.expiring.lock().forget_below(partition, offset);
             self.mark_progress();
         });
@@ -183,15 +183,15 @@ impl Mirror {
         part: &SourcePartition,
         record: &Record<'_>,
     ) -> Result<bool> {
-        let name = part.partition.name();
-        let Some((attempts, reason)) = rejections.attempts_and_reason_if_exhausted(&self.config, name, record.offset())
+        let (partition, offset) = (&part.partition, record.offset());
+        let Some((attempts, reason)) = rejections.attempts_and_reason_if_exhausted(&self.config, partition, offset)
         else {
             return Ok(false);
         };
-        if !rejections.is_dead_lettered(name, record.offset()) {
+        if !rejections.is_dead_lettered(partition, offset) {
             // The letter is a move, because a full directory gets no space back until the mirror has moved past this record.
-            append_dead_letter(&self.engine, WriteKind::Move, name, record, attempts, reason)?.wait()?;
-            rejections.mark_dead_lettered(name, record.offset());
+            append_dead_letter(&self.engine, WriteKind::Move, partition.name(), record, attempts, reason)?.wait()?;
+            rejections.mark_dead_lettered(partition, offset);
             self.update_stats(|stats| stats.put_aside += 1);
         }
         Ok(true)
@@ -233,10 +233,9 @@ impl MirrorTransaction {
         let mut by_partition: HashMap<&TopicPartition, Vec<(Offset, &RejectedRecord)>> = HashMap::new();
         for rejected in records {
             let Some((partition, offset)) = self.sent.get(rejected.index) else { continue };
-            match rejected.cause == RejectionCause::MissingKey
-                && source.partitions.get(partition).is_some_and(|part| part.constraints.needs_keys)
-            {
-                true => rejections.on_record_rejected(partition, *offset, &rejected.reason),
+            let Some(part) = source.partitions.get(partition) else { continue };
+            match rejected.cause == RejectionCause::MissingKey && part.constraints.needs_keys {
+                true => rejections.on_record_rejected(&part.partition, *offset, &rejected.reason),
                 false => by_partition.entry(partition).or_default().push((*offset, rejected)),
             }
         }
@@ -247,12 +246,12 @@ impl MirrorTransaction {
                 rejections.on_batch_rejected(partition, records.len());
                 continue;
             };
-            let part = source.partitions.get(partition);
-            let time = part.and_then(|part| timestamp_at(&part.partition, offset)).unwrap_or(now);
+            let Some(part) = source.partitions.get(partition) else { continue };
+            let time = timestamp_at(&part.partition, offset).unwrap_or(now);
             if rejected.cause != RejectionCause::InvalidTimestamp
-                || !part.is_some_and(|part| part.constraints.may_accept_timestamp_later(time, now))
+                || !part.constraints.may_accept_timestamp_later(time, now)
             {
-                rejections.on_record_rejected(partition, offset, &rejected.reason);
+                rejections.on_record_rejected(&part.partition, offset, &rejected.reason);
                 continue;
             }
             match self.sent.iter().filter(|(of, at)| of == partition && *at < offset).count() {
