@@ -106,6 +106,8 @@ allowances! {
     OccurrenceRemovedByPurge,
     /// A handler is told to stop, because a fault has made its worker close the queue.
     SignalAfterFault,
+    /// A replica lacks the objects of expired points, because a store that accepted no manifest was swept and has no point since.
+    ExpiredPointsAreMissing,
 }
 
 /// The counts of all runs and branches of this process.

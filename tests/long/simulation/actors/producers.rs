@@ -25,6 +25,9 @@ use crate::plan::{Feature, Plan};
 use crate::process::{Phase, Process, lock};
 use crate::random::{below, one_in, pick};
 
+/// The longest time for which a failed batch keeps later ones waiting: the largest `retry.backoff.max.ms`, with its jitter.
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(1200);
+
 /// The free time for which a sender may compact a log before a full store refuses its record.
 const COMPACTION_TIME: Duration = Duration::from_secs(1);
 
@@ -110,7 +113,10 @@ impl Unconfirmed {
                 logs.topics.may_lack(place.0, logs.sent(number).at)
             };
             assert!(earlier.is_none_or(may_lack_topic), "the callback of record#{number} overtakes an earlier one");
-            let is_delayed = process.is_disturbed(Need::Everything, self.sent_at) || may_lack_topic(number);
+            let may_follow_retry =
+                0 < process.faults().count_within(Need::Append(place), RETRY_BACKOFF_MAX, self.sent_at);
+            let is_delayed =
+                process.is_disturbed(Need::Everything, self.sent_at) || may_follow_retry || may_lack_topic(number);
             let (times, waited) = (process.plan.times, process.now().free_since(self.accepted_at.max(registered)));
             // A producer looks for expired batches eight times per timeout.
             let has_not_expired = waited < times.delivery_timeout * 9 / 8 + LATENESS_MAX;

@@ -7,6 +7,7 @@ use thalweg::{Error, FetchOptions, ProducerRecord, Result};
 
 use super::Actors;
 use super::store_limit::is_store_full;
+use crate::history::Moment;
 use crate::known_faults::KnownFault;
 use crate::models::clock::timestamp;
 use crate::models::faults::Need;
@@ -56,6 +57,7 @@ impl Actors<'_> {
         let (process, producer) = (self.process, self.producer.as_ref().unwrap());
         let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
         let numbers = Vec::from_iter((0..count).map(|_| process.models().schedule.add(due, process.now())));
+        process.models().jobs.on_scheduled_records(due, count);
         let schedule = |number: &usize| {
             if self.has_store_limit() {
                 self.note_store_usage(self.broker.stats().bytes);
@@ -112,10 +114,10 @@ impl Actors<'_> {
                 let delivered = self.read_delivered().unwrap();
                 let missing = self.process.models().schedule.first_missing(&delivered, last_due)?;
                 let symptom = format!("D20: entry#{missing} is not delivered");
-                let full_until = self.process.models().schedule.index_may_be_full_until();
-                if let Some(until) = full_until.filter(|_| last_due + 60_000 < timestamp()) {
+                if last_due + 60_000 < timestamp() && self.process.models().jobs.may_fill_schedule_index() {
                     // The fault only delays the entry, which must arrive once the others are due.
                     KnownFault::WrongClockFillsScheduleIndex.report(&symptom);
+                    let until = self.process.clock().latest_since(Moment::default());
                     self.process.clock().jump(until - timestamp(), self.process.now());
                 }
                 Some(symptom)

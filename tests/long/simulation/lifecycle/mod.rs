@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::replica::{Replica, RestoreOptions};
+use thalweg::replica::{Point, Replica, ReplicaVerification, RestoreOptions};
 use thalweg::scheduler::{self, reach, thread};
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, BrokerConfig, Error};
@@ -16,8 +16,10 @@ use thalweg::{Broker, BrokerConfig, Error};
 pub(crate) use self::branch::take_branch;
 use crate::actors::{Actors, faults, replica};
 use crate::aims::{Activity, Aim, Interruption, VARIANTS};
+use crate::allowances::Allowance;
 use crate::devices::{self, CrashPoint};
 use crate::history::Moment;
+use crate::models::clock::timestamp;
 use crate::models::faults::{Need, Part};
 use crate::models::{Restart, Span};
 use crate::offline::{self, LinkedCopy};
@@ -185,10 +187,27 @@ impl Machine {
         }
         self.mount_store();
         let replica = self.replica_for(&SimulatedDisk::new());
-        if let Some(oldest) = replica.points().unwrap().first() {
-            assert_eq!(replica.verify_deep(&self.world.root).unwrap().problems, [""; 0], "D37: the replica is damaged");
-            (1 < oldest.epoch || 0 < oldest.number).then(|| reach("a point expires"));
-        }
+        let points = replica.points().unwrap();
+        let Some(oldest) = points.first() else { return };
+        let ReplicaVerification { problems, newest_intact, .. } = replica.verify_deep(&self.world.root).unwrap();
+        let has_only_gaps =
+            newest_intact.as_ref() == points.last() && problems.iter().all(|it| it.contains("is missing"));
+        assert!(
+            problems.is_empty()
+                || Allowance::ExpiredPointsAreMissing.applies(has_only_gaps && self.was_swept_while_full(&points)),
+            "D37: the replica is damaged: {problems:?}"
+        );
+        (1 < oldest.epoch || 0 < oldest.number).then(|| reach("a point expires"));
+    }
+
+    /// Returns whether a sweep without a manifest has followed all `points`, and has found those expired that are not intact.
+    fn was_swept_while_full(&self, points: &[Point]) -> bool {
+        let Some(swept) = scheduler::last_reached("a store that accepts no object is swept") else { return false };
+        let environment = &self.world.environment;
+        let swept_at = timestamp() - scheduler::elapsed().saturating_sub(swept).as_millis() as i64;
+        let expired_until = swept_at - environment.plan.times.replica_retention.as_millis() as i64;
+        environment.clock.has_jumped_since(Moment::default())
+            || points.iter().all(|point| point.time <= if point.is_intact { swept_at } else { expired_until })
     }
 
     fn cut_power_of_store(&mut self, process: &Process) {

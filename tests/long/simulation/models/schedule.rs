@@ -14,9 +14,6 @@ use crate::plan::Feature;
 /// The most records that one crash repeats. It is 1,000 unless the run lowers it.
 const REPEATS_MAX_IF_LOWERED: usize = 3;
 
-/// The number of late entries that fill the index of the schedule in a run that lowers it.
-pub(super) const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
-
 /// The free time within which the schedule notices a jump of the clock, or repeats what has failed.
 const RECHECK_TIME: Duration = Duration::from_millis(1100);
 
@@ -116,14 +113,6 @@ impl Schedule {
             "D20: {} crashes have repeated {repeats} entries",
             self.interruptions
         );
-    }
-
-    /// Returns the time until which the entries that a wrong clock has passed may fill the index of the schedule.
-    pub(crate) fn index_may_be_full_until(&self) -> Option<i64> {
-        let Environment { plan, clock, .. } = &*self.environment;
-        let passed = timestamp() + 1..=clock.latest_since(Moment::default());
-        let count = self.entries.iter().filter(|entry| passed.contains(&entry.due)).count();
-        (plan.may_lower_caps() && SCHEDULE_INDEX_MAX_IF_LOWERED <= count).then_some(*passed.end())
     }
 
     /// Returns an entry that is due by `time` and must still be delivered.

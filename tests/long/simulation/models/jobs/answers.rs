@@ -382,7 +382,9 @@ impl Jobs {
             let has_run = |job: &Job| job.runs.iter().any(|run| redriven < run.start);
             // After a reset, the newer version can have succeeded although its dead letter is still there.
             let may_have_ended = self.jobs[new].may_be_cancelled || self.jobs[new].runs.iter().any(Run::has_succeeded);
-            let is_overtaken = has_run(&self.jobs[old]) && !has_run(&self.jobs[new]) && !may_have_ended;
+            let may_be_purged = self.purges.is_some_and(|purges| redriven < purges.end);
+            let is_overtaken =
+                has_run(&self.jobs[old]) && !has_run(&self.jobs[new]) && !may_have_ended && !may_be_purged;
             assert!(!is_overtaken, "a redrive has run job#{old} instead of its newer version job#{new}");
         }
     }

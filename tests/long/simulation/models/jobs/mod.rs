@@ -20,10 +20,12 @@ use self::recurring::Recurring;
 use super::clock::timestamp;
 use super::faults::Need;
 use super::register::Register;
-use super::schedule::SCHEDULE_INDEX_MAX_IF_LOWERED;
 use super::{Environment, Restart, Span, has_reached_since};
 use crate::history::{LATENESS_MAX, Moment, STEP_TIME_MAX};
 use crate::plan::Feature;
+
+/// The number of late entries that fill the index of the schedule in a run that lowers it.
+const SCHEDULE_INDEX_MAX_IF_LOWERED: usize = 4;
 
 pub(crate) const RAISED_JOB_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -89,6 +91,8 @@ struct Run {
     is_acknowledged: bool,
     /// The delay that a later process must keep after this run.
     stored_delay: Option<Duration>,
+    /// The number of restarts since this run. Each process can store the due time again, and rounds it down by less than 2 ms.
+    restarts: u32,
 }
 
 #[derive(Clone, Default)]
@@ -154,6 +158,8 @@ pub(crate) struct Jobs {
     /// For each declaration of that entry, the times before it at which no process was running.
     downtimes: Vec<Range<i64>>,
     last_process_end: i64,
+    /// The due times of the scheduled records, which share the index of the schedule with the jobs.
+    record_due_times: Vec<i64>,
     /// The pairs of an older and a newer job with one `replace` key that were redriven together.
     redriven_versions: Vec<(usize, usize, Moment)>,
     /// The dead letters that may have been discarded.
@@ -236,6 +242,7 @@ impl Jobs {
             occurrences: BTreeMap::new(),
             downtimes: Vec::new(),
             last_process_end: i64::MAX,
+            record_due_times: Vec::new(),
             redriven_versions: Vec::new(),
             discarded: Vec::new(),
             is_redriving: false,
@@ -300,11 +307,16 @@ impl Jobs {
             .any(|job| job.options.due.is_some_and(|due| now < due && due <= clock.latest_since(job.pushed)))
     }
 
-    /// Returns whether the jobs that a wrong clock has passed, and that are not due yet, may fill the index of the schedule.
+    pub(crate) fn on_scheduled_records(&mut self, due: i64, count: usize) {
+        self.record_due_times.extend(std::iter::repeat_n(due, count));
+    }
+
+    /// Returns whether the jobs and records that a wrong clock has passed, and that are not due yet, may fill the index of the schedule.
     pub(crate) fn may_fill_schedule_index(&self) -> bool {
         let (Environment { plan, clock, .. }, now) = (&*self.environment, timestamp() - SLACK.as_millis() as i64);
         let passed = now..=clock.latest_since(Moment::default());
-        let count = self.jobs.iter().filter(|job| job.options.due.is_some_and(|due| passed.contains(&due))).count();
+        let due_times = self.jobs.iter().filter_map(|job| job.options.due).chain(self.record_due_times.iter().copied());
+        let count = due_times.filter(|due| passed.contains(due)).count();
         plan.may_lower_caps() && timestamp() < *passed.end() && SCHEDULE_INDEX_MAX_IF_LOWERED <= count
     }
 
@@ -492,7 +504,8 @@ impl Jobs {
         };
         let jobs = self.jobs.iter().map(deleted).collect();
         let Jobs { process_start, first_loss, .. } = *self;
-        *self = Jobs { jobs, process_start, first_loss, ..Jobs::new(&self.environment) };
+        let record_due_times = std::mem::take(&mut self.record_due_times);
+        *self = Jobs { jobs, record_due_times, process_start, first_loss, ..Jobs::new(&self.environment) };
     }
 
     pub(crate) fn begin_close(&mut self) {

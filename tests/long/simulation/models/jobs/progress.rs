@@ -25,6 +25,11 @@ pub(super) const DEFERRAL_TIME: Duration = Duration::from_millis(200);
 const SUSPECT_PAUSE_TIME: Duration = Duration::from_secs(20);
 
 impl Job {
+    /// Returns by how much the restarts since the last run may have advanced the job's due time.
+    fn stored_rounding_ms(&self) -> u32 {
+        self.runs.last().map_or(0, |run| 2 * run.restarts)
+    }
+
     /// Returns whether the job may wait for a retry, or for its key.
     fn may_wait(&self) -> bool {
         let has_final_run =
@@ -218,11 +223,12 @@ impl Jobs {
             return;
         };
         let left = (end.time + wait).saturating_sub(now.time).as_millis() as i64;
+        let rounding = i64::from(job.stored_rounding_ms().max(2));
         let is_early = match status {
-            JobStatus::Retrying { next_attempt_at, .. } => *next_attempt_at + 2 < timestamp() + left,
+            JobStatus::Retrying { next_attempt_at, .. } => *next_attempt_at + rounding < timestamp() + left,
             status => *status == JobStatus::Waiting,
         };
-        let is_judged = 2 < left && !self.environment.clock.has_jumped_since(end);
+        let is_judged = rounding < left && !self.environment.clock.has_jumped_since(end);
         assert!(!is_judged || !is_early, "job#{number} is {status:?}, but must wait for another {left} ms");
         if is_judged && end < self.process_start {
             reach("a retry waits beyond a restart");
@@ -241,6 +247,7 @@ impl Jobs {
             let delay = delay.filter(|(end, _)| !restart.is_restore() && (is_synced || is_written(*end)));
             if let Some(run) = self.jobs[number].runs.last_mut() {
                 run.stored_delay = delay.map(|(_, time)| time);
+                run.restarts += 1;
             }
         }
     }
@@ -251,8 +258,7 @@ impl Jobs {
         let Some((end, wait)) = self.required_delay(job, now).filter(|(end, _)| job.hurried < Some(*end)) else {
             return;
         };
-        // Times are whole milliseconds, and a new process rounds once more when it converts the stored one.
-        let rounding = Duration::from_millis(if end < self.process_start { 2 } else { 1 });
+        let rounding = Duration::from_millis(job.stored_rounding_ms().max(1).into()); // times are whole milliseconds
         assert!(end.time + wait <= now.time + rounding, "job#{number} starts again before {wait:?}");
     }
 }

@@ -108,6 +108,7 @@ impl Jobs {
             timeout,
             is_acknowledged: false,
             stored_delay: None,
+            restarts: 0,
         });
     }
 
