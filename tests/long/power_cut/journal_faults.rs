@@ -181,6 +181,21 @@ fn failed_background_sync_keeps_the_journal_until_it_is_replayed() {
     assert_eq!(values(&after.open(), "t", 0), ["acknowledged"]);
 }
 
+/// Each frame tells a replay which earlier frames it can skip.
+#[test]
+fn commit_after_a_failed_retirement_keeps_the_frames_of_the_failed_partition() {
+    let (scenario, broker) = begin(TopicConfig::new());
+    try_send(&broker, "t", 0, "acknowledged").unwrap();
+    scenario.disk.fail_writeback(segment(&scenario)).unwrap();
+    for _ in 0..200 {
+        try_send(&broker, "t", 1, &"other".repeat(200)).unwrap();
+        Background::of(&broker).tick();
+    }
+    try_send(&broker, "t", 0, "rejected").unwrap_err();
+    let after = cut_power(scenario, broker, None);
+    assert_eq!(values(&after.open(), "t", 0), ["acknowledged"]);
+}
+
 #[test]
 fn full_disk_removes_the_journal() {
     let (scenario, broker) = begin(TopicConfig::new());
