@@ -51,8 +51,10 @@ impl Broker {
     ///
     /// Running handlers are signalled, and the workers of open handles fail with `GroupIdNotFound`. Pushes fail until a queue with
     /// this name is created again; to work on that, open a new handle. A dead-letter topic that others use too, or that is not `dlq.<name>`, only loses this queue's letters.
-    /// Deleting the queue `dlq.<name>` itself keeps its topic while another queue sends its letters there, or while it has letters that
-    /// were neither redriven nor discarded.
+    ///
+    /// A queue keeps its topic while another queue sends its letters there, or while it has letters that were neither redriven nor
+    /// discarded. The call then deletes only the group, the settings and the queue's own letters. Its jobs, results, keys, pause and
+    /// recurring entries stay with the topic, and pushes succeed.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
