@@ -68,11 +68,10 @@ impl Clock for SystemClock {
     }
 
     fn is_system_clock(&self) -> bool {
-        #[cfg(feature = "_scheduler")]
-        if scheduler::is_active() {
-            return false;
+        cfg_select! {
+            feature = "_scheduler" => !scheduler::is_active(),
+            _ => true,
         }
-        true
     }
 
     fn instant(&self) -> Instant {

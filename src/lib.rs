@@ -76,8 +76,8 @@
 //! | `cron` | off | [recurring jobs](manual::jobs#recurring-jobs) with cron expressions and time zones |
 //! | `kafka` | off | clients for a Kafka [cluster](manual::cluster), and a mirror to one; needs a C compiler |
 //! | `kafka-ssl` | off | TLS and SCRAM for `kafka`; needs OpenSSL |
-//! | `server` | off | a [server](manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
-//! | `s3` | off | a [replica](manual::s3) in S3-compatible storage; needs Rust 1.95 and a C compiler |
+//! | `server` | off | a [server](manual::server) for Kafka's clients, also for tests; needs a C compiler |
+//! | `s3` | off | a [replica](manual::s3) in S3-compatible storage; needs a C compiler |
 //! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
 //! | `simulation` | off | a disk with simulated power cuts and faults, a `TestBroker` with a manual clock, and a `MockConsumer`, for tests |
 

@@ -3,7 +3,6 @@
 //! This is a separate binary because the tests copy it and run the copy under another user id.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -24,7 +23,6 @@ fn child_directory() -> Option<PathBuf> {
 }
 
 /// Runs `test` again in a child process as the other user, on `directory`. Returns false if this process is not root.
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn run_as_other_user(test: &str, directory: &Path) -> bool {
     if rustix::process::geteuid().as_raw() != 0 {
         println!("skipped: only root can become another user");

@@ -4,7 +4,6 @@
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
 #![allow(unsafe_code, reason = "fork has no safe wrapper")]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::fs;
 use std::io::{Read, Write};

@@ -3,7 +3,6 @@
 //! This is a separate binary because the tests change and count resources of the whole process.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 #[path = "../src/search_size.rs"]
 mod search_size;

@@ -3,9 +3,6 @@
 //!
 //! This is a separate binary so that it stays small enough to cross-compile and run in Wine or QEMU.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-#![expect(clippy::print_stdout, reason = "the child process reports to its parent on stdout")]
-
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};

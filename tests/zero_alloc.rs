@@ -4,7 +4,6 @@
 //! This is a separate binary because it installs a global allocator.
 
 #![cfg(all(unix, not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 #[path = "../src/search_size.rs"]
 mod search_size;

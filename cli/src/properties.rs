@@ -43,7 +43,7 @@ pub(crate) fn split_key_value(property: &str) -> Result<(&str, &str)> {
 /// UTF-8, and as Latin-1 if that fails.
 fn decode_file_text(bytes: &[u8]) -> String {
     let wide = |to: fn([u8; 2]) -> u16, bytes: &[u8]| {
-        let units = bytes.chunks_exact(2).map(|pair| to([pair[0], pair[1]]));
+        let units = bytes.as_chunks().0.iter().copied().map(to);
         char::decode_utf16(units).map(|unit| unit.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
     };
     match bytes {

@@ -55,7 +55,7 @@ fn application(arguments: &str) {
             std::process::exit(1)
         });
         let mut out = std::io::stdout().lock();
-        for number in 0.. {
+        for number in 0..=i32::MAX {
             producer.send(ProducerRecord::new("t", &format!("{life} {number}"))).unwrap().wait().unwrap();
             writeln!(out, "{number}").unwrap();
             if number % 20 == 0 {

@@ -62,7 +62,7 @@ pub(crate) fn journal(bytes: &[u8]) {
         let journal = Path::new("thalweg.journal/0");
         let targets = [journal.to_owned(), PathBuf::from("t-0/00000000000000000000.log")];
         let (mut files, mut is_truncated) = (template.clone(), false);
-        for change in changes.chunks_exact(4) {
+        for change in changes.as_chunks::<4>().0 {
             let file = files.get_mut(&targets[usize::from(change[0] % 8 == 7)]).unwrap();
             let position = usize::from(u16::from_be_bytes([change[1], change[2]])) % 1280;
             match (change[3], file.get_mut(position)) {

@@ -271,7 +271,7 @@ impl Broker {
         // Callers may pass the name of a dead-letter topic instead of a group. That fallback must not apply if `group`
         // is a share group. A queue's job topic has the same name as its group, so it would be mistaken for a
         // dead-letter topic, and redrive tracking would then keep its jobs from being deleted.
-        let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
+        let topic = (!self.engine().coordinator.is_share_group(group)).then(|| group.to_owned());
         let names = [self.engine().share_groups.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
         // Skip only topics that do not exist. If a topic exists but cannot be opened, return its name, so that the
         // caller reports the error.

@@ -1,7 +1,5 @@
 //! Integration tests of the engine through its public API, with one module per subject.
 
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
-
 /// Returns the read mode for this test run: `Mmap`, unless the platform has no maps or `THALWEG_READ_MODE` is `pread`.
 fn read_mode() -> thalweg::ReadMode {
     let is_pread = std::env::var("THALWEG_READ_MODE").is_ok_and(|mode| mode == "pread");

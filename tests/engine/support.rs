@@ -131,7 +131,6 @@ pub(crate) fn open_read_only(path: impl AsRef<Path>) -> Result<ReadOnlyBroker> {
 }
 
 /// Returns true, and prints a notice, if a test that inspects memory maps must be skipped.
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 pub(crate) fn skip_without_mmap() -> bool {
     let has_none = read_mode() != ReadMode::Mmap || cfg!(not(target_os = "linux"));
     if has_none {
@@ -406,7 +405,6 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    #[expect(clippy::print_stdout, reason = "names the test that hangs")]
     pub(crate) fn new(what: &'static str) -> Self {
         let (end, ended) = channel::<()>();
         std::thread::spawn(move || {

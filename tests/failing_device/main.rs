@@ -5,7 +5,6 @@
 //! inherit their open files and keep the device busy.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod device;
 
@@ -157,7 +156,6 @@ fn failed_sync_during_close_leaves_unclean_shutdown() {
 ///
 /// These tests are opt-in because failing devices can trigger kernel bugs. Linux 6.18 has been seen to lose a thread in
 /// ext4 (`ext4_mb_use_inode_pa`) with this device.
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn mount(has_journal: bool) -> Option<Device> {
     if std::env::var_os("THALWEG_FAILING_DEVICE").is_none() {
         println!("skipped: a failing device can trigger kernel bugs; set THALWEG_FAILING_DEVICE=1 to run this test");

@@ -4,7 +4,6 @@
 //! could keep busy, and because the soak test runs it as a child with a panic hook.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod queue;
 mod queue_space;
@@ -178,7 +177,6 @@ fn check_scheduled_records_wait(disk: &SmallFileSystem) {
     assert!(found.iter().enumerate().all(|(number, value)| *value == format!("{number:01000}")));
 }
 
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn run_all_scenarios(kind: FileSystem) {
     if let Err(reason) = SmallFileSystem::mount(kind) {
         println!("skipped: {kind:?} cannot be mounted here: {reason}");

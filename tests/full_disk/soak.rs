@@ -3,8 +3,6 @@
 //! Every acknowledged job must end as done or as a complete dead letter, and disk use must return to its floor. The test runs for
 //! two kills by default, for ten minutes with `THALWEG_LONG`, or for `THALWEG_SOAK_SECONDS`.
 
-#![expect(clippy::print_stdout, reason = "the child process reports on its standard output")]
-
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;

@@ -4,7 +4,6 @@
 //! run, one with ten times the load, and one that lasts ten times as long. It also searches the files for finished data.
 
 #![cfg(all(target_os = "linux", feature = "cron", feature = "_scheduler", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 /// Defines a test for each row.
 macro_rules! rows {

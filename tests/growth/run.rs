@@ -174,7 +174,7 @@ impl<L: Load> Run<L> {
     /// Gives each first call a process of its own.
     fn restart(&mut self, mut world: World) -> World {
         // A write to a full store frees space, whose cost the steady state shows.
-        let writes = Some(&L::FIRST_WRITE).filter(|_| self.condition != Condition::FullStore);
+        let writes = (self.condition != Condition::FullStore).then_some(&L::FIRST_WRITE);
         for (name, basis, call) in L::FIRST_READS.iter().chain(writes) {
             let World { broker, disk, day, .. } = world;
             broker.close().unwrap();

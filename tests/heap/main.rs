@@ -1,7 +1,6 @@
 //! What jobs, queues and fetches leave on the heap. This is a separate binary with one test, because it counts all allocations of the process.
 
 #![cfg(all(unix, not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod allocator;
 

@@ -1,7 +1,6 @@
 //! Thalweg's assignors, compared with Kafka's. Skips if Kafka is not installed; see `tests/kafka/README.md`.
 
 #![cfg(unix)] // shell scripts start Kafka
-#![expect(clippy::print_stdout, reason = "reports a skipped test")]
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

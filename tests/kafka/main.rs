@@ -3,8 +3,6 @@
 //! `assignors` and `live` run Kafka itself, and skip if it is not installed. The other tests compare thalweg with recorded
 //! output of Kafka. See `README.md` in this folder.
 
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
-
 mod cleaned;
 mod codecs;
 mod compare;

@@ -3,8 +3,6 @@
 //! Two suites have their own binaries: `loom` replaces modules at the root of its crate, and `simulation` is also built alone, with
 //! optimisation.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
-
 mod group_storm;
 mod missing_files;
 mod model;

@@ -8,8 +8,6 @@
 //! This is a separate binary because it installs a global allocator and seccomp filters.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
-#![expect(clippy::print_stdout, reason = "reports skipped tests")]
 #![expect(unsafe_code, reason = "raw system calls and a counting allocator")]
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]

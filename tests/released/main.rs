@@ -5,7 +5,6 @@
 //! A failure here means that a change breaks somebody. Add what is new beside what is there, and leave these files as they
 //! are.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 #![allow(clippy::duplicate_mod, reason = "the same tests check the data of several releases")]
 
 mod api;

@@ -2,8 +2,6 @@
 //!
 //! It is a program of the released version, and `write.sh` builds it with that.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails should end it")]
-
 #[path = "../kafka/compare.rs"]
 pub(crate) mod compare;
 

@@ -1,7 +1,5 @@
 //! Consistency checks of the repository: module layering, links in the manual, and the tests that the manual names.
 
-#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
-
 mod availability;
 #[cfg(target_os = "linux")]
 mod gate;

@@ -1,7 +1,5 @@
 //! Authentication and authorization. `tests/clients` tests SCRAM with real clients.
 
-#![expect(clippy::print_stdout, reason = "a skipped test prints a line")]
-
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

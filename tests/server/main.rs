@@ -1,7 +1,6 @@
 //! Protocol-level tests of the server. They send requests that real clients never send, or cannot be made to send on
 //! demand.
 
-#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 #![expect(clippy::disallowed_methods, reason = "sockets time out by the system clock")]
 
 #[macro_use]

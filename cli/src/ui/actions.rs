@@ -1,6 +1,6 @@
 //! The actions on a queue and its jobs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::Timestamp;
 use thalweg::queue::{DeadLetter, JobId, JobPosition, JobState, JobStatus, Redriven};
 
@@ -142,7 +142,7 @@ fn confirmation(request: &Request, action: &str, back: &Url) -> Result<Option<Pa
     Ok(Some(Page::new(Section::Queues, question, body).without_updates()))
 }
 
-fn cancel_report(status: &JobStatus) -> Markup {
+fn cancel_report(status: &JobStatus) -> Html {
     html! {
         @match status {
             JobStatus::Cancelled => "The job is cancelled.",
@@ -152,13 +152,13 @@ fn cancel_report(status: &JobStatus) -> Markup {
     }
 }
 
-fn run_report(status: &JobStatus) -> Markup {
+fn run_report(status: &JobStatus) -> Html {
     html! {
         @if status.is_finished() { "The job is " (status) "." } @else { "The job is due, and starts as soon as a worker can take it." }
     }
 }
 
-fn retry_report(redriven: Redriven) -> Markup {
+fn retry_report(redriven: Redriven) -> Html {
     let count = |count: usize, noun| count_of(count as u64, noun);
     html! {
         @if redriven == Redriven::default() {

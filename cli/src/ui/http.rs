@@ -9,9 +9,9 @@ use axum::body::to_bytes;
 use axum::extract::{FromRequestParts, RawPathParams, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{Html as HtmlResponse, IntoResponse, Redirect, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
-use maud::Markup;
+use maud::Html;
 use thalweg::ErrorKind;
 
 use super::Dashboard;
@@ -167,7 +167,7 @@ impl Request {
     }
 
     /// Ends an action: goes to `url`, where `report` is shown.
-    pub(super) fn report(&self, url: Url, report: Markup) -> Reply {
+    pub(super) fn report(&self, url: Url, report: Html) -> Reply {
         Reply::Redirect(url.with("report", self.dashboard.reports.insert(report)))
     }
 }
@@ -236,7 +236,7 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
         reply = if directory.is_outdated() { Err(Refusal::outdated()) } else { handler(&request) };
     }
     match reply {
-        Ok(Reply::Page(page)) => Html(layout::render(&request, page).into_string()).into_response(),
+        Ok(Reply::Page(page)) => HtmlResponse(layout::render(&request, page).into_string()).into_response(),
         Ok(Reply::Redirect(url)) => Redirect::to(&url.to_string()).into_response(),
         Ok(Reply::Download { file_name, bytes }) => {
             let disposition = format!("attachment; filename=\"{file_name}\"");
@@ -249,7 +249,7 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
 
 fn refuse(request: &Request, refusal: &Refusal, is_action: bool) -> Response {
     let page = layout::failure(refusal.status, &refusal.message, is_action);
-    (refusal.status, Html(layout::render(request, page).into_string())).into_response()
+    (refusal.status, HtmlResponse(layout::render(request, page).into_string())).into_response()
 }
 
 pub(super) fn asset(content_type: &'static str, text: &'static str) -> Response {

@@ -58,7 +58,7 @@ use std::time::Duration;
 
 use axum::routing::get;
 use axum::{Router, middleware};
-use maud::Markup;
+use maud::Html;
 
 use self::directory::Directory;
 pub(crate) use self::guard::Access;
@@ -80,7 +80,7 @@ pub(crate) struct Dashboard {
     access: Access,
     is_read_only: bool,
     /// The reports of actions. A URL names a report instead of containing it, so that a link cannot forge one.
-    reports: Recent<Markup>,
+    reports: Recent<Html>,
     /// The offsets that previews have shown. A reset applies exactly those.
     reset_plans: Recent<reset::Plan>,
 }

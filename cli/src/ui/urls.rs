@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-use maud::Render;
+use maud::{Output, ToHtml};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use thalweg::Offset;
 use thalweg::queue::{JobId, JobPosition};
@@ -49,9 +49,9 @@ impl fmt::Display for Url {
     }
 }
 
-impl Render for Url {
-    fn render_to(&self, buffer: &mut String) {
-        self.to_string().render_to(buffer);
+impl ToHtml for Url {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(self.to_string());
     }
 }
 

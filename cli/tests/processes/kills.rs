@@ -35,7 +35,7 @@ fn push_forever(root: &Path, name: &str) -> ! {
         for way in 0..4 {
             let queue = &queue;
             scope.spawn(move || {
-                for number in 0_u64.. {
+                for number in 0..=u64::MAX {
                     let payload = format!("{name}-{way}-{number}");
                     let id = match way {
                         0 => queue.push(&payload).and_then(|ack| queue.job_id(&ack.wait()?)),

@@ -377,7 +377,7 @@ impl<'a> RepairContext<'a> {
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let LockedDirectory { path, disk, .. } = self.directory;
-        let clean_marker = Some(CLEAN_SHUTDOWN).filter(|_| !self.directory.has_journal_guard());
+        let clean_marker = (!self.directory.has_journal_guard()).then_some(CLEAN_SHUTDOWN);
         for mark in [RUNNING_MARKER_FILE].into_iter().chain(clean_marker).map(|name| path.join(name)) {
             match disk.remove_file(&mark) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -343,7 +343,7 @@ impl<'a> DirectoryCheck<'a> {
             }
             let is_in_range = *number < file.partitions;
             let dir = self.path.join(&name);
-            let id = Some(file.id).filter(|_| !is_in_range);
+            let id = (!is_in_range).then_some(file.id);
             let is_leftover = is_partially_created_partition_dir(&**self.disk, &dir, id).unwrap_or(false);
             if is_leftover {
                 let what = "this directory was left by an interrupted partition creation; the next open removes it";

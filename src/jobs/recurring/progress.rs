@@ -34,7 +34,8 @@ pub(super) struct Progress {
 impl Progress {
     /// Returns the progress of an entry that is declared at `now`.
     pub(super) fn new(calendar: &Calendar, now: Timestamp) -> Self {
-        Progress { next_due: calendar.next_after(now, now), passed: vec![now.saturating_sub(LEAD_MS)..=now] }
+        let span = now.saturating_sub(LEAD_MS)..=now;
+        Progress { next_due: calendar.next_after(now, now), passed: vec![span] }
     }
 
     /// Restores the progress. Release 58814e4d stores no spans.
@@ -118,7 +119,7 @@ impl Progress {
                 })
                 .min();
             let Some((_, at, start, end)) = closest else { return };
-            self.passed.splice(at..at + 2, [start..=end]);
+            self.passed.splice(at..at + 2, std::iter::once(start..=end));
         }
     }
 }

@@ -154,7 +154,8 @@ mod tests {
         for kind in OutcomeKind::ALL.into_iter().cycle().take(8000) {
             let id = ids[(next() & 1023) as usize];
             assert_eq!(table.get(id), model.remove(&id));
-            let stored = Some(Stored { ended_at: next(), offset: next(), detail_units: next() }).filter(|_| next() < 0);
+            let stored = Stored { ended_at: next(), offset: next(), detail_units: next() };
+            let stored = (next() < 0).then_some(stored);
             model.extend((next() & 3 != 0).then_some((id, Entry { kind, stored })));
             table.set(id, model.get(&id).copied());
         }

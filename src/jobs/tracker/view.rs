@@ -93,7 +93,8 @@ impl QueueView for Tracker {
             return Ok(Some(0));
         }
         let locked = self.lock();
-        Ok(Some(locked.scheduled_after(None)?.take(SCHEDULED_COUNT_MAX).count() as u64).filter(|_| locked.has_index()))
+        let count = locked.scheduled_after(None)?.take(SCHEDULED_COUNT_MAX).count() as u64;
+        Ok(locked.has_index().then_some(count))
     }
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {

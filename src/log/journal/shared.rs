@@ -266,7 +266,7 @@ impl<O: LogOwner> SharedJournal<O> {
         demand.saved_syncs.store(0, Ordering::Relaxed);
         demand.is_stalled.store(false, Ordering::Relaxed);
         demand.has_retired.store(false, Ordering::Relaxed);
-        let _ = demand.backoff_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |ticks| ticks.checked_sub(1));
+        let _ = demand.backoff_ticks.try_update(Ordering::Relaxed, Ordering::Relaxed, |ticks| ticks.checked_sub(1));
         if self.writer.load().is_some() {
             demand.ticks_since_commit.fetch_add(1, Ordering::Relaxed);
             self.request_maintenance();

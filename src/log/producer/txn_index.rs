@@ -93,8 +93,8 @@ pub(in crate::log) fn txn_index_entries_before(content: &[u8], end: Offset) -> &
     let marker = |entry: &[u8]| {
         entry.get(MARKER_OFFSET_FIELD_POSITION as usize..)?.first_chunk().copied().map(Offset::from_be_bytes)
     };
-    let mut entries = content.chunks_exact(ENTRY_LEN as usize);
-    let last = entries.rposition(|entry| marker(entry).is_some_and(|marker| (1..end).contains(&marker)));
+    let (entries, _) = content.as_chunks::<{ ENTRY_LEN as usize }>();
+    let last = entries.iter().rposition(|entry| marker(entry).is_some_and(|marker| (1..end).contains(&marker)));
     content.get(..last.map_or(0, |last| (last + 1) * ENTRY_LEN as usize)).unwrap_or_default()
 }
 

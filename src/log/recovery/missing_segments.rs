@@ -114,7 +114,7 @@ impl MissingSegment {
     /// Durably changes the log in `dir`, so that it continues without the segment's records.
     pub(crate) fn accept_loss(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let is_first = !segment_bases(&disk.names(dir)?).into_iter().any(|base| base < self.base);
-        let emptied = Some(SegmentFile::Log).filter(|_| !is_first); // an empty first segment marks the log start
+        let emptied = (!is_first).then_some(SegmentFile::Log); // an empty first segment marks the log start
         for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].into_iter().chain(emptied) {
             if_exists(disk.remove_file(&segment_path(dir, self.base, file)))?;
         }

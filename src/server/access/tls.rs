@@ -114,7 +114,7 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
 /// certificate. Returns `None` if the certificate has no common name.
 pub(in crate::server) fn principal_of(connection: &ServerConnection) -> Option<String> {
     let Some([leaf, ..]) = connection.peer_certificates() else { return Some(ANONYMOUS.to_owned()) };
-    let subject = Certificate::from_der(leaf).ok()?.tbs_certificate.subject;
-    let name = subject.0.iter().flat_map(|part| part.0.iter()).rfind(|part| part.oid == COMMON_NAME)?;
+    let certificate = Certificate::from_der(leaf).ok()?;
+    let name = certificate.tbs_certificate().subject().iter().filter(|part| part.oid == COMMON_NAME).last()?;
     String::from_utf8(name.value.value().to_vec()).ok()
 }

@@ -25,7 +25,7 @@ impl BufferBudget {
     }
 
     pub(super) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<BufferReservation> {
-        self.available_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
+        self.available_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
         Some(BufferReservation { budget: Arc::clone(self), bytes })
     }
 }

@@ -404,7 +404,8 @@ impl<'a> Entry<'a> {
 /// Returns the lengths of the common start and of the common end of two texts. These do not overlap in either.
 fn common_ends(a: &[u8], b: &[u8]) -> (usize, usize) {
     const STEP: usize = 16;
-    let whole = STEP * a.chunks_exact(STEP).zip(b.chunks_exact(STEP)).take_while(|(a, b)| a == b).count();
+    let steps = a.as_chunks::<STEP>().0.iter().zip(b.as_chunks::<STEP>().0);
+    let whole = STEP * steps.take_while(|(a, b)| a == b).count();
     let prefix_len = whole + a.iter().zip(b).skip(whole).take_while(|(a, b)| a == b).count();
     let (a, b) = (a.split_at(prefix_len).1, b.split_at(prefix_len).1);
     let whole = STEP * a.rchunks_exact(STEP).zip(b.rchunks_exact(STEP)).take_while(|(a, b)| a == b).count();

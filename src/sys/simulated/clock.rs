@@ -54,7 +54,7 @@ impl SimulatedClock {
     pub fn advance(&self, by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         let advanced = |elapsed: u64| Some(elapsed.saturating_add(by_us).min(u64::MAX / 2));
-        let _ = self.0.elapsed_us.fetch_update(Ordering::SeqCst, Ordering::SeqCst, advanced);
+        let _ = self.0.elapsed_us.try_update(Ordering::SeqCst, Ordering::SeqCst, advanced);
     }
 
     /// Moves the wall clock by `by_ms` milliseconds, backward if negative, without changing the monotonic time.

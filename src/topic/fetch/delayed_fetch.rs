@@ -202,8 +202,8 @@ impl<P: Borrow<Partition>> PartitionWait<P> {
             };
         };
         let is_blocked_by_transaction = found.stop_reason() == FetchStopReason::Transaction;
-        let new_bytes_start_position = Some(found.high_watermark_byte_position())
-            .filter(|_| is_blocked_by_transaction || found.stop_reason() == FetchStopReason::End);
+        let new_bytes_start_position = (is_blocked_by_transaction || found.stop_reason() == FetchStopReason::End)
+            .then_some(found.high_watermark_byte_position());
         PartitionWait { partition, offset: found.offset(), new_bytes_start_position, is_blocked_by_transaction }
     }
 

@@ -1,7 +1,6 @@
 //! `Partition::is_cached`, compared with the reads that a fetch really causes.
 
 #![cfg(target_os = "linux")]
-#![expect(clippy::print_stdout, reason = "reports skipped tests and tolerated errors")]
 
 use std::io::IoSliceMut;
 use std::ops::Range;

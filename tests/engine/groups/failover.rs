@@ -97,7 +97,6 @@ fn members_of_killed_process_do_not_delay_next_assignment() {
 }
 
 /// Joins one group of each protocol, commits two of the three records, and waits to be killed.
-#[expect(clippy::print_stdout, reason = "the child process reports to its parent on stdout")]
 fn consume_until_killed(directory: &Path) {
     let broker = crate::support::open(directory).unwrap();
     let _members = PROTOCOLS.map(|protocol| {

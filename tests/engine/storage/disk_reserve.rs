@@ -146,7 +146,6 @@ fn durable_records_survive_power_cuts_on_full_disk() {
     in_virtual_time(cut_power_on_full_disk);
 }
 
-#[expect(clippy::print_stdout, reason = "the output of a test")]
 fn cut_power_on_full_disk() {
     for seed in search_size(2..4, 1..8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -253,7 +252,6 @@ fn oversized_disk_space_reserve_still_leaves_space_for_records() {
     in_virtual_time(fill_tmpfs_with_each_reserve);
 }
 
-#[expect(clippy::print_stdout, reason = "the output of a test")]
 fn fill_tmpfs_with_each_reserve() {
     struct Mounted(tempfile::TempDir);
     impl Drop for Mounted {

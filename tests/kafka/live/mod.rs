@@ -2,7 +2,6 @@
 //! They skip if Kafka is not installed; see `tests/kafka/README.md`.
 
 #![cfg(unix)] // shell scripts start Kafka
-#![expect(clippy::print_stdout, reason = "reports skipped tests")]
 
 mod compaction;
 mod journal;

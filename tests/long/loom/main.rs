@@ -5,8 +5,6 @@
 //! and locks. Each scenario has negative controls, in which loom must find the bug when a fence, a memory ordering or a
 //! recheck is removed.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
-
 mod buffer_pool;
 #[expect(dead_code, reason = "the scenarios use only part of the included file")]
 #[path = "../../../src/segment/end.rs"]

@@ -12,7 +12,6 @@
 //! A failing script is printed. It does not capture the timing of background threads, so a failure that depends on them
 //! may need several runs to reproduce.
 
-#![expect(clippy::print_stderr, reason = "a failing test prints its script")]
 #![expect(unreachable_pub, reason = "the fuzz crate includes the runner")]
 
 mod compact;

@@ -5,8 +5,6 @@
 //! By default a sample of the mutations is run, and a larger one with `THALWEG_FULL`. `THALWEG_MUTATIONS=all` runs all
 //! of them, which is slow, and prints the outcome counts.
 
-#![expect(clippy::print_stdout, reason = "the outcome counts are the result")]
-
 mod campaign;
 mod clients;
 mod content;

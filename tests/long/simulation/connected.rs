@@ -43,7 +43,6 @@ struct Runs {
 }
 
 /// Prints an event if `THALWEG_SHOW` asks for the history.
-#[expect(clippy::print_stdout, reason = "it was asked for")]
 fn show(event: std::fmt::Arguments<'_>) {
     if env::var_os("THALWEG_SHOW").is_some_and(|shown| shown == "history") {
         println!("{:11.6} {event}", scheduler::elapsed().as_secs_f64());

@@ -98,7 +98,6 @@ fn unreached(histories: &Histories) -> Vec<SyncPoint> {
 }
 
 /// Runs the first pass once for all tests. The sample ends it early, and so lacks the rarest sync points.
-#[expect(clippy::print_stdout, reason = "this is the output of a test")]
 fn histories() -> &'static Histories {
     static HISTORIES: OnceLock<Histories> = OnceLock::new();
     HISTORIES.get_or_init(|| {

@@ -5,8 +5,6 @@
 //! what a power cut would leave. The [`enumeration`] interrupts each sync point in turn. README.md in this folder explains how to
 //! replay a seed and how to add an actor, and lists what is checked.
 
-#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
-
 mod actors;
 mod aims;
 mod allowances;

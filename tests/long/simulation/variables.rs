@@ -93,7 +93,6 @@ impl Variables {
     }
 
     /// Prints what was asked for, and the failure of a run. `search` is the argument with which the script `run` replays it.
-    #[expect(clippy::print_stdout, reason = "this is the output of a test")]
     pub(crate) fn judge(&mut self, report: &Report, search: &str) {
         let Report { scenario, outcome, history, .. } = report;
         let seed = scenario.seed;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use heed::byteorder::BE;
 use heed::types::{Bytes, U64};
-use heed::{Database, Env, EnvFlags, EnvOpenOptions, PutFlags};
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, PutFlags};
 
 use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
@@ -18,10 +18,15 @@ pub(super) const LMDB: Engine = Engine { name: "LMDB", waits: true, syncs: true,
 /// The size of the map in address space. The file grows as it is filled.
 const MAP: usize = 8 << 30;
 
-struct Lmdb {
-    environment: Env,
-    records: Database<U64<BE>, Bytes>,
-}
+type Records<'environment> = Database<'environment, U64<BE>, Bytes>;
+
+self_cell::self_cell!(
+    struct Lmdb {
+        owner: Env,
+        #[covariant]
+        dependent: Records,
+    }
+);
 
 fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
     let flags = if usage.durable { EnvFlags::empty() } else { EnvFlags::WRITE_MAP | EnvFlags::NO_SYNC };
@@ -30,47 +35,51 @@ fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
     #[expect(unsafe_code, reason = "heed maps the file")]
     // SAFETY: no other process writes to the files in this directory, and it is never open twice at the same time.
     let environment = unsafe { options.flags(flags).open(dir)? };
-    let mut transaction = environment.write_txn()?;
-    let records = environment.create_database(&mut transaction, None)?;
-    transaction.commit()?;
-    Ok(Box::new(Lmdb { environment, records }))
+    Ok(Box::new(Lmdb::try_new(environment, create_records)?))
+}
+
+fn create_records(environment: &Env) -> heed::Result<Records<'_>> {
+    let created = environment.create_databases_and_commit(environment.write_txn()?, |opener, transaction| {
+        opener.create_database(transaction, None).map(CommitOrAbort::<Records<'_>, ()>::Commit)
+    })?;
+    Ok(created.unwrap_commit())
 }
 
 impl Log for Lmdb {
     fn writer(&self) -> Result<Writer<'_>> {
         Ok(Box::new(|records| {
-            let mut transaction = self.environment.write_txn()?;
-            let next = self.records.last(&transaction)?.map_or(0, |(number, _)| number + 1);
+            let mut transaction = self.borrow_owner().write_txn()?;
+            let next = self.borrow_dependent().last(&transaction)?.map_or(0, |(number, _)| number + 1);
             for (number, record) in (next..).zip(records) {
-                self.records.put_with_flags(&mut transaction, PutFlags::APPEND, &number, record)?;
+                self.borrow_dependent().put_with_flags(&mut transaction, PutFlags::APPEND, &number, record)?;
             }
             Ok(transaction.commit()?)
         }))
     }
 
     fn scan(&self, visit: Visitor<'_>) -> Result<()> {
-        let transaction = self.environment.read_txn()?;
-        for entry in self.records.iter(&transaction)? {
+        let transaction = self.borrow_owner().read_txn()?;
+        for entry in self.borrow_dependent().iter(&transaction)? {
             visit(entry?.1);
         }
         Ok(())
     }
 
     fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
-        let transaction = self.environment.read_txn()?;
-        visit(self.records.get(&transaction, &number)?.ok_or("no such record")?);
+        let transaction = self.borrow_owner().read_txn()?;
+        visit(self.borrow_dependent().get(&transaction, &number)?.ok_or("no such record")?);
         Ok(true)
     }
 
     fn read_range(&self, numbers: Range<u64>, visit: Visitor<'_>) -> Result<bool> {
-        let transaction = self.environment.read_txn()?;
-        for entry in self.records.range(&transaction, &numbers)? {
+        let transaction = self.borrow_owner().read_txn()?;
+        for entry in self.borrow_dependent().range(&transaction, &numbers)? {
             visit(entry?.1);
         }
         Ok(true)
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        Ok(self.environment.force_sync()?)
+        Ok(self.borrow_owner().force_sync()?)
     }
 }

@@ -1,6 +1,6 @@
 //! The parts of a queue's page that group and filter its dead letters.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::queue::{BrowsedJob, JobPage, JobPosition, JobState, JobStatus, QueueSummary};
 
 use crate::ui::http::{Request, Result};
@@ -44,7 +44,7 @@ pub(super) fn filtered_page(request: &Request, queue: &str, after: Option<JobPos
     find(request, queue, after, ROWS_PER_PAGE)
 }
 
-pub(super) fn filter_form(request: &Request, queue: &str) -> Markup {
+pub(super) fn filter_form(request: &Request, queue: &str) -> Html {
     let (filter, is_grouped) = (ReasonFilter::of(request), request.field("by").is_some());
     html! {
         form.toolbar.filters role="search" data-keep action=(urls::queue(queue)) {
@@ -60,7 +60,7 @@ pub(super) fn filter_form(request: &Request, queue: &str) -> Markup {
     }
 }
 
-pub(super) fn groups(request: &Request, queue: &QueueSummary) -> Result<Markup> {
+pub(super) fn groups(request: &Request, queue: &QueueSummary) -> Result<Html> {
     let letters = find(request, &queue.name, None, usize::MAX)?;
     let groups = reasons::group(letters.jobs.iter().map(reason_of));
     let ((rows, pager), list) = (paginate(request, groups.len())?, url(&queue.name, ReasonFilter::of(request)));

@@ -1,6 +1,6 @@
 //! The page of a consumer group, or of a share group that is not a queue.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::TopicPartition;
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
@@ -38,12 +38,12 @@ pub(super) fn optional(offset: Option<i64>) -> String {
     offset.map_or("–".to_owned(), number)
 }
 
-pub(super) fn partition_link(partition: &TopicPartition, from: Option<i64>) -> Markup {
+pub(super) fn partition_link(partition: &TopicPartition, from: Option<i64>) -> Html {
     let url = urls::topic(partition.topic()).with("partition", partition.partition());
     html! { a href=(from.into_iter().fold(url, |url, from| url.with("from", from))) { (name(partition.topic())) " " span.tag { "p" (partition.partition()) } } }
 }
 
-fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members: usize, partitions: usize) -> Markup {
+fn top(request: &Request, group: &str, extras: Html, lag: Option<u64>, members: usize, partitions: usize) -> Html {
     let levels = request.dashboard.directory.series(Subject::Group, group).levels_up_to(lag);
     html! {
         (heading(&[("Groups", Url::from_encoded_path("groups"))], group, extras))
@@ -55,7 +55,7 @@ fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members
     }
 }
 
-fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Markup> {
+fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Html> {
     let (group_name, (rows, pager)) = (&group.listing.group, paginate(request, group.offsets.len())?);
     let mut without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
     let is_known = !without_end.any(|offset| request.snapshot.is_topic_unavailable(offset.partition.topic()));
@@ -92,7 +92,7 @@ fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Markup>
     })
 }
 
-fn members(group: &GroupDescription) -> Markup {
+fn members(group: &GroupDescription) -> Html {
     html! {
         section.card {
             .card-head { h2 { "Members" } }
@@ -120,7 +120,7 @@ fn members(group: &GroupDescription) -> Markup {
     }
 }
 
-fn share_group(request: &Request, group: &ShareGroupDescription) -> Result<Markup> {
+fn share_group(request: &Request, group: &ShareGroupDescription) -> Result<Html> {
     let (rows, pager) = paginate(request, group.partitions.len())?;
     let backlog = group.backlog();
     let extras = html! {

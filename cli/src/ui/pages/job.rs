@@ -1,6 +1,6 @@
 //! The page of a job.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::queue::{BrowsedJob, JobStatus};
 
 use super::queue::{summary, wait_notice};
@@ -71,7 +71,7 @@ fn render(request: &Request, job: BrowsedJob, is_paused: bool) -> Result<Reply> 
     Ok(Page::new(Section::Queues, title, body).into())
 }
 
-fn buttons(queue: &str, job: &BrowsedJob) -> Markup {
+fn buttons(queue: &str, job: &BrowsedJob) -> Html {
     html! {
         form.push.buttons method="post" action=(urls::queue(queue)) {
             @if let Some(id) = job.id { input type="hidden" name="job" value=(id); }
@@ -89,8 +89,8 @@ fn buttons(queue: &str, job: &BrowsedJob) -> Markup {
     }
 }
 
-fn facts(job: &BrowsedJob) -> Markup {
-    let fact = |label: &str, value: Markup| html! { dt { (label) } dd { (value) } };
+fn facts(job: &BrowsedJob) -> Html {
+    let fact = |label: &str, value: Html| html! { dt { (label) } dd { (value) } };
     html! {
         dl.facts {
             @match &job.status {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::queue::QueueSummary;
 
 use crate::queue_part::QueuePart;
@@ -100,12 +100,12 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     Ok(Page::new(Section::Overview, "Overview", body).into())
 }
 
-fn card_head(title: &str, path: &str, total: usize) -> Markup {
+fn card_head(title: &str, path: &str, total: usize) -> Html {
     html! { .card-head { h2 { (title) } @if OVERVIEW_ROWS < total { a.push href=(Url::from_encoded_path(path)) { "Show all " (number(total as u64)) } } } }
 }
 
 /// Lists the damage that recovery has reported, and whatever cannot be read now.
-fn problems(request: &Request) -> Markup {
+fn problems(request: &Request) -> Html {
     let snapshot = &request.snapshot;
     let findings =
         snapshot.application.as_ref().and_then(|application| application.recovery.get(1..)).unwrap_or_default();
@@ -140,7 +140,7 @@ fn free_bytes(_: &Path) -> Option<u64> {
     None
 }
 
-fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
+fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Html {
     if request.snapshot.progress < Progress::Queues {
         return empty("Reading the queues", html! {});
     }
@@ -185,7 +185,7 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
     }
 }
 
-fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup {
+fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Html {
     if request.snapshot.progress < Progress::Complete {
         return empty("Reading the groups", html! {});
     }
@@ -217,7 +217,7 @@ fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup
     }
 }
 
-fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup {
+fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Html {
     if request.snapshot.progress < Progress::TopicNames {
         return empty("Reading the topics", html! {});
     }
@@ -279,7 +279,7 @@ fn list<T>(
     title: &str,
     mut rows: Vec<T>,
     name_of: fn(&T) -> &str,
-    table: fn(&Request, &[T]) -> Markup,
+    table: fn(&Request, &[T]) -> Html,
 ) -> Result<Reply> {
     let search = request.field("name");
     if let Some(search) = search.map(|search| search.trim().to_lowercase()) {

@@ -1,6 +1,6 @@
 //! The page of a queue.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::ErrorKind;
 use thalweg::queue::{BrowsedJob, JobId, JobState, JobStatus, Priority, QueueSummary, RecurringJob, Wait, WaitReason};
 
@@ -97,7 +97,7 @@ fn has_only_retries(queue: &QueueSummary) -> bool {
 }
 
 /// Says that jobs are failing and why, if only their retries are left to run.
-fn failure_notice(request: &Request, queue: &QueueSummary) -> Option<Markup> {
+fn failure_notice(request: &Request, queue: &QueueSummary) -> Option<Html> {
     let jobs = request.snapshot.jobs().ok().filter(|_| has_only_retries(queue) && !queue.is_paused)?;
     let page = jobs.page(&queue.name, JobState::Retrying, None, ROWS_PER_PAGE).ok()?;
     let failures: Vec<_> = page
@@ -126,7 +126,7 @@ fn visible_reason(reason: &str, max: usize) -> String {
     shortened(&without_middle(reason, max), max)
 }
 
-fn settings(request: &Request, queue: &str) -> Result<Markup> {
+fn settings(request: &Request, queue: &str) -> Result<Html> {
     let (config, topic) = (request.snapshot.jobs()?.config(queue)?, request.snapshot.reader()?.topic(queue)?);
     Ok(html! {
         dl.facts.settings {
@@ -140,7 +140,7 @@ fn settings(request: &Request, queue: &str) -> Result<Markup> {
 }
 
 /// Says why a job, or else the queue's next one, is not running in the application.
-pub(super) fn wait_notice(request: &Request, queue: &str, job: Option<JobId>) -> Markup {
+pub(super) fn wait_notice(request: &Request, queue: &str, job: Option<JobId>) -> Html {
     // The page shows the error of a queue that cannot be read, and an older application knows no reasons.
     let wait = request
         .snapshot
@@ -159,7 +159,7 @@ pub(super) fn wait_notice(request: &Request, queue: &str, job: Option<JobId>) ->
     }
 }
 
-fn badge(queue: &QueueSummary, state: JobState) -> Markup {
+fn badge(queue: &QueueSummary, state: JobState) -> Html {
     let count = match state {
         JobState::Waiting => Some(queue.waiting),
         JobState::Running => Some(queue.running),
@@ -171,7 +171,7 @@ fn badge(queue: &QueueSummary, state: JobState) -> Markup {
     html! { @if let Some(count) = count { span.badge.dead[state == JobState::Dead && 0 < count] { (number(count)) @if is_capped { "+" } } } }
 }
 
-fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<Markup> {
+fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<Html> {
     let after = request.parsed_field("after")?;
     let filter = Some(ReasonFilter::of(request)).filter(|filter| state == JobState::Dead && filter.is_set());
     let page = match filter {
@@ -244,7 +244,7 @@ fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<
     })
 }
 
-fn job_row(queue: &str, job: &BrowsedJob, has_details: bool, has_actions: bool) -> Markup {
+fn job_row(queue: &str, job: &BrowsedJob, has_details: bool, has_actions: bool) -> Html {
     let url = job.dead_letter.map(|letter| urls::dead_letter(queue, letter)).or(job.id.map(|id| urls::job(queue, id)));
     let (record, pushed_at) = (job.record.as_ref(), job.record.as_ref().map_or(-1, |record| record.timestamp));
     let (detail, attempts, time) = match &job.status {
@@ -276,7 +276,7 @@ fn job_row(queue: &str, job: &BrowsedJob, has_details: bool, has_actions: bool) 
     }
 }
 
-fn no_jobs(request: &Request, queue: &str, state: JobState) -> Markup {
+fn no_jobs(request: &Request, queue: &str, state: JobState) -> Html {
     match state {
         JobState::Running if request.snapshot.application.is_none() => {
             empty("No jobs are running", html! { "Start the application, and its workers will take the waiting jobs." })
@@ -302,7 +302,7 @@ fn no_jobs(request: &Request, queue: &str, state: JobState) -> Markup {
     }
 }
 
-fn recurring_list(request: &Request, entries: &[RecurringJob]) -> Result<Markup> {
+fn recurring_list(request: &Request, entries: &[RecurringJob]) -> Result<Html> {
     if entries.is_empty() {
         return Ok(empty("No recurring jobs", html! { "A program declares one with " code { "queue.cron(…)" } "." }));
     }

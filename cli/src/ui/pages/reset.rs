@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use thalweg::admin::{GroupDescription, GroupOffset, OffsetReset};
 use thalweg::{Offset, OffsetAndMetadata, TopicPartition};
@@ -195,7 +195,7 @@ fn resolve(
     Ok(moves)
 }
 
-fn plan_table(request: &Request, group: &GroupDescription, plan_number: u64, plan: &Plan) -> Result<Markup> {
+fn plan_table(request: &Request, group: &GroupDescription, plan_number: u64, plan: &Plan) -> Result<Html> {
     let Some(moves) = plan.moves.get() else {
         return Ok(empty(
             "Looking up the offsets",

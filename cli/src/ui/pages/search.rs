@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
-use maud::Markup;
+use maud::Html;
 use memchr::memmem::Finder;
 use thalweg::admin::TopicDescription;
 use thalweg::fetch::{Partition, Record};
@@ -64,8 +64,8 @@ pub(super) struct Row {
     pub(super) partition: i32,
     pub(super) offset: Offset,
     pub(super) timestamp: Timestamp,
-    pub(super) key: Markup,
-    pub(super) value: Markup,
+    pub(super) key: Html,
+    pub(super) value: Html,
 }
 
 #[derive(Default)]

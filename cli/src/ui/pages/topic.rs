@@ -1,6 +1,6 @@
 //! The page of a topic: its records, its partitions and its settings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::admin::TopicDescription;
 
 use super::search::{Filter, Found, MERGED_PARTITIONS_MAX, Search};
@@ -68,7 +68,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     }))
 }
 
-fn records(request: &Request, topic: &TopicDescription, mode: Mode) -> Markup {
+fn records(request: &Request, topic: &TopicDescription, mode: Mode) -> Html {
     let field = |key: &str, label: &str, example: &str| {
         html! {
             label { span { (label) } input type={ @if key == "text" { "search" } @else { "text" } } name=(key) value=[request.field(key)] placeholder=(example); }
@@ -114,7 +114,7 @@ fn find(request: &Request, topic: &TopicDescription, mode: Mode) -> Result<Found
     search.forward(first..partitions.end, from, request.parsed_field("at")?)
 }
 
-fn results(request: &Request, topic: &TopicDescription, mode: Mode, found: &Found) -> Markup {
+fn results(request: &Request, topic: &TopicDescription, mode: Mode, found: &Found) -> Html {
     let is_partial =
         mode != Mode::Search && MERGED_PARTITIONS_MAX < topic.partitions() && request.field("partition").is_none();
     html! {
@@ -168,7 +168,7 @@ fn results(request: &Request, topic: &TopicDescription, mode: Mode, found: &Foun
     }
 }
 
-fn partitions(request: &Request, topic: &TopicDescription) -> Result<Markup> {
+fn partitions(request: &Request, topic: &TopicDescription) -> Result<Html> {
     let (rows, pager) = paginate(request, topic.partitions().unsigned_abs() as usize)?;
     let measure = |number: i32| -> Result<_> {
         let partition = request.dashboard.directory.partition(request.snapshot.reader()?, topic, number)?;
@@ -196,7 +196,7 @@ fn partitions(request: &Request, topic: &TopicDescription) -> Result<Markup> {
     })
 }
 
-fn settings(topic: &TopicDescription) -> Markup {
+fn settings(topic: &TopicDescription) -> Html {
     let (explicit, mut all) = (topic.config().explicit_properties(), topic.config().to_properties());
     all.extend(explicit.iter().cloned());
     all.sort_by_key(|(key, _)| (explicit.iter().all(|(set, _)| set != key), *key));

@@ -1,6 +1,6 @@
 //! Charts of the last minutes, as inline SVG.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::number;
 use crate::units::age_text;
@@ -23,7 +23,7 @@ fn peak_text(peak: f64) -> String {
 }
 
 /// Draws points, each an age in seconds and a value, oldest first. The vertical axis starts at zero.
-pub(in crate::ui) fn sparkline(label: &str, points: &[(f64, f64)]) -> Markup {
+pub(in crate::ui) fn sparkline(label: &str, points: &[(f64, f64)]) -> Html {
     let (span, peak) = span_and_peak(points);
     let x = |age: f64| WIDTH * (1.0 - age / span);
     let y = |value: f64| (HEIGHT - 1.0) - (HEIGHT - 4.0) * value / peak.max(1.0);
@@ -40,7 +40,7 @@ pub(in crate::ui) fn sparkline(label: &str, points: &[(f64, f64)]) -> Markup {
 }
 
 /// Draws a large chart with its current value and its scale.
-pub(in crate::ui) fn card(label: &str, current: &str, points: &[(f64, f64)]) -> Markup {
+pub(in crate::ui) fn card(label: &str, current: &str, points: &[(f64, f64)]) -> Html {
     let (span, peak) = span_and_peak(points);
     html! {
         section.card.chart-card {

@@ -1,7 +1,7 @@
 //! The frame around every page.
 
 use axum::http::StatusCode;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::text::{command, name, prose};
 use crate::ui::directory::Progress;
@@ -30,14 +30,14 @@ const NAVIGATION: [(Section, &str, &str, &str); 4] = [
 pub(in crate::ui) struct Page {
     section: Section,
     title: String,
-    body: Markup,
+    body: Html,
     update_interval_ms: Option<u32>,
     /// Whether a browser without scripts reloads the page. That discards any input, so only pages that wait for news do it.
     reloads: bool,
 }
 
 impl Page {
-    pub(in crate::ui) fn new(section: Section, title: impl Into<String>, body: Markup) -> Self {
+    pub(in crate::ui) fn new(section: Section, title: impl Into<String>, body: Html) -> Self {
         Page { section, title: title.into(), body, update_interval_ms: Some(UPDATE_INTERVAL_MS), reloads: false }
     }
 
@@ -57,7 +57,7 @@ impl From<Page> for Reply {
     }
 }
 
-pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
+pub(in crate::ui) fn render(request: &Request, page: Page) -> Html {
     let dashboard = &request.dashboard;
     let report = request.field("report").and_then(|number| dashboard.reports.get(number.parse().ok()?));
     html! {

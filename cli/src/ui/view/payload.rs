@@ -1,6 +1,6 @@
 //! Keys, values and headers as text, formatted JSON or hex.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{name, shortened, visible};
 use crate::text::escape_for_terminal;
@@ -34,11 +34,11 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Shows the start of a key or a value on one line. `bytes` may be only the start of `whole_len` bytes.
-pub(in crate::ui) fn preview(bytes: Option<&[u8]>, whole_len: usize) -> Markup {
+pub(in crate::ui) fn preview(bytes: Option<&[u8]>, whole_len: usize) -> Html {
     inline(bytes, whole_len, PREVIEW_CHARS)
 }
 
-fn inline(bytes: Option<&[u8]>, whole_len: usize, chars: usize) -> Markup {
+fn inline(bytes: Option<&[u8]>, whole_len: usize, chars: usize) -> Html {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
         return html! { span.muted { @if bytes.is_none() { "null" } @else { "empty" } } };
     };
@@ -54,12 +54,12 @@ fn inline(bytes: Option<&[u8]>, whole_len: usize, chars: usize) -> Markup {
 }
 
 /// Shows a key, a header's value or a result.
-pub(in crate::ui) fn field(bytes: Option<&[u8]>) -> Markup {
+pub(in crate::ui) fn field(bytes: Option<&[u8]>) -> Html {
     html! { code.wrap { (inline(bytes, bytes.map_or(0, <[u8]>::len), 1024)) } }
 }
 
 /// Shows a value in a card, with a link to all of its bytes.
-pub(in crate::ui) fn card(title: &str, value: Option<&[u8]>, download: &Url) -> Markup {
+pub(in crate::ui) fn card(title: &str, value: Option<&[u8]>, download: &Url) -> Html {
     let bytes = value.unwrap_or_default();
     let text = as_text(bytes, bytes.len(), TEXT_BYTES_MAX);
     let shown = text.map_or(bytes.len().min(BINARY_BYTES_MAX), str::len);
@@ -98,7 +98,7 @@ pub(in crate::ui) fn card(title: &str, value: Option<&[u8]>, download: &Url) -> 
     }
 }
 
-pub(in crate::ui) fn headers_card(headers: &[(String, Option<Vec<u8>>)]) -> Markup {
+pub(in crate::ui) fn headers_card(headers: &[(String, Option<Vec<u8>>)]) -> Html {
     html! {
         @if !headers.is_empty() {
             section.card {
@@ -125,7 +125,7 @@ fn hex_dump(bytes: &[u8]) -> String {
 }
 
 /// Indents valid JSON. It changes only white space, because parsing would round numbers and merge repeated keys.
-fn format_json(json: &str) -> Markup {
+fn format_json(json: &str) -> Html {
     let (tokens, mut depth) = (json_tokens(json), 0_usize);
     let mut parts = Vec::new();
     for (index, token) in tokens.iter().enumerate() {

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::SystemTime;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use thalweg::Timestamp;
 
 use crate::hint::command_line;
@@ -69,7 +69,7 @@ pub(in crate::ui) fn age(time: Option<Timestamp>) -> String {
 }
 
 /// Shows a time as `3 min ago` or `in 2 h`, with the date as a tooltip.
-pub(in crate::ui) fn relative_time(time: Timestamp) -> Markup {
+pub(in crate::ui) fn relative_time(time: Timestamp) -> Html {
     let text = match seconds_since(time) {
         _ if time < 0 => "no time".to_owned(),
         seconds if seconds.abs() < 1.0 => "now".to_owned(),
@@ -80,7 +80,7 @@ pub(in crate::ui) fn relative_time(time: Timestamp) -> Markup {
 }
 
 /// Shows a date in the time zone of this machine, followed by its distance from now.
-pub(in crate::ui) fn full_time(time: Timestamp) -> Markup {
+pub(in crate::ui) fn full_time(time: Timestamp) -> Html {
     html! { span.nowrap { (time_text(time)) } @if 0 <= time { " " span.muted { "(" (relative_time(time)) ")" } } }
 }
 

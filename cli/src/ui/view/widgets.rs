@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::text::{command, count_of, name, number, prose};
 use crate::misses::{describe_gap, describe_miss};
@@ -14,7 +14,7 @@ use crate::ui::urls::Url;
 pub(in crate::ui) const ROWS_PER_PAGE: usize = 50;
 
 /// Shows the links to the parent pages, the title, and `extras` such as badges and buttons.
-pub(in crate::ui) fn heading(parents: &[(&str, Url)], title: &str, extras: Markup) -> Markup {
+pub(in crate::ui) fn heading(parents: &[(&str, Url)], title: &str, extras: Html) -> Html {
     html! {
         .heading {
             @if !parents.is_empty() {
@@ -25,25 +25,25 @@ pub(in crate::ui) fn heading(parents: &[(&str, Url)], title: &str, extras: Marku
     }
 }
 
-pub(in crate::ui) fn tile(label: &str, value: impl Render, detail: impl Render) -> Markup {
+pub(in crate::ui) fn tile(label: &str, value: impl ToHtml, detail: impl ToHtml) -> Html {
     html! { .card.tile { span.label { (label) } strong { (value) } span.muted { (detail) } } }
 }
 
-pub(in crate::ui) fn empty(title: &str, advice: Markup) -> Markup {
+pub(in crate::ui) fn empty(title: &str, advice: Html) -> Html {
     html! { .empty { strong { (title) } p.muted { (advice) } } }
 }
 
 /// Shows a count, dimmed if it is zero.
-pub(in crate::ui) fn count(count: u64) -> Markup {
+pub(in crate::ui) fn count(count: u64) -> Html {
     html! { span.zero[count == 0] { (number(count)) } }
 }
 
-pub(in crate::ui) fn tab(url: Url, is_current: bool, label: Markup) -> Markup {
+pub(in crate::ui) fn tab(url: Url, is_current: bool, label: Html) -> Html {
     html! { a href=(url) aria-current=[is_current.then_some("page")] { (label) } }
 }
 
 /// Returns the rows of the requested page among `total` rows, and the links to its neighbours.
-pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<usize>, Markup)> {
+pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<usize>, Html)> {
     let pages = total.div_ceil(ROWS_PER_PAGE).max(1);
     let page = request.parsed_field::<usize>("page")?.unwrap_or(1).clamp(1, pages);
     let rows = (page - 1) * ROWS_PER_PAGE..total.min(page * ROWS_PER_PAGE);
@@ -61,7 +61,7 @@ pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<
 }
 
 /// Lists the records that the running application has missed, as far as `is_shown` selects them.
-pub(in crate::ui) fn missed_records(snapshot: &Snapshot, is_shown: impl Fn(&str, Option<&str>) -> bool) -> Markup {
+pub(in crate::ui) fn missed_records(snapshot: &Snapshot, is_shown: impl Fn(&str, Option<&str>) -> bool) -> Html {
     const ROWS_MAX: usize = 10;
     let Some(application) = &snapshot.application else {
         let gaps = snapshot.stored_offsets().filter(|(group, offset)| is_shown(offset.partition.topic(), Some(group)));

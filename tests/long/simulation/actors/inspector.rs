@@ -95,7 +95,8 @@ impl Actors<'_> {
         let ReplicaStats { lag, state, last_error, .. } = self.broker.replica().ok()?.stats();
         let is_overtaken = last_error.is_some_and(|(_, error)| error.contains("does not keep up with deletions"));
         let has_clock_jumped = process.clock().has_jumped_since(crate::history::Moment::default());
-        let replica = &mut Some(process.models()).filter(|_| process.phase() < Phase::Closing)?.replica;
+        let models = process.models();
+        let replica = &mut (process.phase() < Phase::Closing).then_some(models)?.replica;
         if is_overtaken && state == ReplicaState::Failing {
             replica.on_overtaken_cuts(start);
         }

@@ -159,7 +159,7 @@ impl Actors<'_> {
             } else if process.plan.sometimes(RunNow, 3) {
                 self.run_now(queue, (number, id))?;
             } else if one_in(5) {
-                let id = Some(id).filter(|_| !one_in(3));
+                let id = (!one_in(3)).then_some(id);
                 let why = || id.map_or_else(|| queue.why_waiting(), |id| queue.why_job_is_waiting(id));
                 let wait = self.call_queue(format!("ask why job#{number} waits, by its id: {}", id.is_some()), why)?;
                 process.models().jobs.check_wait(number, id.is_some(), wait.map(|wait| wait.reason), start);
@@ -182,7 +182,7 @@ impl Actors<'_> {
     /// Ends the wait of a job, or of all jobs.
     fn run_now(&self, queue: &Queue, (number, id): (usize, JobId)) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
-        let only = Some(number).filter(|_| !one_in(4));
+        let only = (!one_in(4)).then_some(number);
         process.models().jobs.begin_run_now(only);
         let run = || match only {
             Some(_) => queue.run_now(id).map(drop),

@@ -118,8 +118,8 @@ impl Actors<'_> {
         let (process, id) = (&**self.process, job.id());
         let place = format!("delivery {} from {}@{}", job.delivery_count(), job.topic(), job.offset());
         let (payload, trace, timestamp) = (job.text(), job.traceparent(), job.timestamp());
-        let (start, jobs) =
-            (process.now(), &mut Some(process.models()).filter(|_| process.phase() != Phase::Dead)?.jobs);
+        let (start, models) = (process.now(), process.models());
+        let jobs = &mut (process.phase() != Phase::Dead).then_some(models)?.jobs;
         let number = if let Ok(number) = payload.parse() {
             assert!(trace == Some(&trace_of(number)), "job#{number} has the trace context of another job");
             number

@@ -456,7 +456,6 @@ fn show_files(disk: &SimulatedDisk, dir: &Path) {
 }
 
 /// Locks the disk once in either case, so that showing the history does not change the schedule.
-#[expect(clippy::print_stdout, reason = "the history was asked for")]
 fn count_and_show_operations(disk: &SimulatedDisk) -> usize {
     if std::env::var_os("THALWEG_SHOW").is_none_or(|shown| shown != "history") {
         return disk.operations();
