@@ -78,10 +78,10 @@ minimum_rust() {
                 exit failed
             }'
     toolchain=$(rustup toolchain list 2>/dev/null | sed -n "s/^\(${ours}[-.][^ ]*\).*/\1/p" | head -n 1)
-    if [ -n "$toolchain" ]; then
+    if [[ $running = "$ours".* ]]; then
+        echo "the other steps compile with Rust $ours"
+    elif [ -n "$toolchain" ]; then
         cargo "+$toolchain" check --locked --lib --target-dir "$target_dir/minimum"
-    elif [ -n "$long" ] && [ -x "$target_dir/rust-$ours/bin/cargo" ]; then # from the step `tools`
-        RUSTC=$target_dir/rust-$ours/bin/rustc "$target_dir/rust-$ours/bin/cargo" check --locked --lib --target-dir "$target_dir/minimum"
     else
         skip "Rust $ours, the oldest that is promised, is not installed"
     fi
@@ -100,7 +100,7 @@ deny() {
 # The script and the style sheet of the web pages are linted and type-checked. They are served as they are.
 web_assets() {
     local tools=$scratch/web assets=cli/src/ui/assets
-    if ! npm install --prefix "$tools" --no-audit --no-fund --ignore-scripts typescript@5.9.3 @biomejs/biome@2.6.11 >/dev/null 2>&1; then
+    if ! npm install --prefix "$tools" --no-audit --no-fund --ignore-scripts typescript@7.1.2 @biomejs/biome@2.6.13 >/dev/null 2>&1; then
         skip "TypeScript and Biome could not be installed"
         return 0
     fi

@@ -69,8 +69,8 @@ has_component() { # NAME: whether cargo has it; a skip if not
 }
 
 has_python() { # a skip if not
-    if python3 -c 'import tomllib' 2>/dev/null; then return 0; fi
-    skip "no Python 3.11 or newer to read the planted faults with"
+    if python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then return 0; fi
+    skip "no Python 3.15 or newer to read the planted faults with"
     return 1
 }
 

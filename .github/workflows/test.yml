@@ -23,7 +23,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: 25 }
+      - uses: actions/setup-node@v6
+        with: { node-version: 26 }
       - run: rustup toolchain install stable --component clippy,rustfmt --target x86_64-unknown-linux-musl && rustup default stable
       - run: sudo apt-get update && sudo apt-get install --yes valgrind kcat
       - run: .ci/run ${{ matrix.steps }}
@@ -36,7 +41,7 @@ jobs:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: cargo test --no-fail-fast && cargo test-slow --no-fail-fast
         shell: bash
@@ -50,14 +55,21 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: actions/cache@v4
         if: contains(matrix.command, 'search')
         with:
           path: target/search
           key: search-${{ github.run_id }}
           restore-keys: search-
+      - uses: actions/setup-python@v6
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: 25 }
+      - uses: actions/setup-node@v6
+        with: { node-version: 26 }
+      - uses: actions/setup-go@v6
+        with: { go-version-file: tests/clients/programs/go.mod }
       - run: rustup toolchain install stable --component clippy,rustfmt && rustup default stable
-      - run: rustup target add aarch64-unknown-linux-gnu x86_64-unknown-linux-musl
+      - run: rustup target add aarch64-unknown-linux-gnu x86_64-unknown-linux-musl {aarch64,x86_64}-apple-darwin x86_64-pc-windows-msvc
       - run: sudo apt-get update && sudo apt-get install --yes qemu-user gcc-aarch64-linux-gnu
       - run: ${{ matrix.command }}

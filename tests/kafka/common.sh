@@ -18,19 +18,19 @@ kafka_cache() { # prints the cache folder
 }
 
 need_java() {
-    command -v java >/dev/null 2>&1 || skip "no java (17 or newer) on PATH"
+    command -v java >/dev/null 2>&1 || skip "no java (25 or newer) on PATH"
     local major
     major=$(java -XshowSettings:properties -version 2>&1 |
         sed -n 's/^ *java\.specification\.version = //p')
     case $major in
-    1.* | '') skip "java is older than 17 (${major:-unknown})" ;;
+    1.* | '') skip "java is older than 25 (${major:-unknown})" ;;
     esac
-    [ "$major" -ge 17 ] || skip "java is older than 17 ($major)"
+    [ "$major" -ge 25 ] || skip "java is older than 25 ($major)"
 }
 
 need_cache() { # sets KAFKA_CACHE
     KAFKA_CACHE=$(kafka_cache)
     [ -f "$KAFKA_CACHE/.complete" ] ||
         skip "no Kafka $KAFKA_VERSION jars in the cache: run tests/kafka/fetch.sh"
-    command -v java >/dev/null 2>&1 || skip "no java (17 or newer) on PATH"
+    command -v java >/dev/null 2>&1 || skip "no java (25 or newer) on PATH"
 }
