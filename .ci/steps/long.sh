@@ -43,7 +43,7 @@ release_instructions() {
 
 # Long. The library is type-checked for macOS and Windows, and with THALWEG_LONG also its tests and examples, and macOS on Intel.
 systems() {
-    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/systems "$scratch"
+    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/systems
 }
 
 # Long. A small test as a Windows program.
