@@ -136,7 +136,7 @@ impl Topics {
     pub(crate) fn fit_segments_to_batch(&self, name: &str, batch_bytes: u64) -> Result<()> {
         let raise = |current: &TopicConfig| {
             let is_too_small = current.get_segment_bytes() < batch_bytes;
-            Ok(is_too_small.then(|| current.clone().segment_bytes(batch_bytes.max(1 << 20))))
+            Ok(is_too_small.then(|| current.with_segment_bytes_in_effect(batch_bytes)))
         };
         self.alter_with(name, &raise).map(drop)
     }

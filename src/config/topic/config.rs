@@ -148,6 +148,14 @@ impl TopicConfig {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
+    /// Returns these settings with segments of at least `bytes`. It changes `internal.segment.bytes` if that is set.
+    pub(crate) fn with_segment_bytes_in_effect(&self, bytes: u64) -> Self {
+        match self.internal_segment_bytes {
+            Some(_) => self.clone().internal_segment_bytes(bytes),
+            None => self.clone().segment_bytes(bytes.max(1 << 20)),
+        }
+    }
+
     /// Returns the maximum decompressed size, in bytes, of an incoming batch that was encoded elsewhere: 64 times
     /// `max.message.bytes`, or 64 times its default if that is larger. Batches that are already in the log are read
     /// without this limit.

@@ -234,6 +234,15 @@ fn scheduled_job_as_large_as_a_segment_is_delivered_despite_its_id_header() {
 }
 
 #[test]
+fn scheduled_job_is_delivered_after_internal_segment_bytes_was_lowered_below_its_size() {
+    let w = World::new();
+    w.q.push_after(SECOND, vec![7; 10_000]).unwrap().wait().unwrap();
+    w.broker.queue_with("q", QueueConfig::new().topic(TopicConfig::new().internal_segment_bytes(4096))).unwrap();
+    w.advance(2 * SECOND);
+    assert_eq!(w.take().value().len(), 10_000);
+}
+
+#[test]
 fn topic_of_a_priority_cannot_be_opened_as_a_queue() {
     let w = World::new();
     let error = w.broker.queue("__priority-high.q").unwrap_err();
