@@ -20,6 +20,12 @@ impl ShareGroups {
             None => !has_group || self.stored_queue_config(name)?.is_some(),
         };
         let topics = if has_group { context.coordinator.topics_with_share_state(name)? } else { Vec::new() };
+        if !is_queue && self.holds_letters_of_other_queue(name)? {
+            let reason = format!(
+                "{name} is not a queue, but the dead-letter topic of another: redrive or discard its letters, or delete that queue"
+            );
+            return Err(Error::illegal_argument(reason));
+        }
         if !is_queue || topics.iter().any(|topic| super::Priority::split_topic(&topic.name).0 != name) {
             let reason = format!(
                 "{name} is not a queue, or its group also reads other topics: use delete_topic and delete_group"

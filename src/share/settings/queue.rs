@@ -7,7 +7,7 @@
 use super::stored::{SettingsCache, SettingsMap};
 use crate::collections::SortedMap;
 use crate::config::ShareConsumerConfig;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::share::group::MemberKind;
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
@@ -54,6 +54,12 @@ impl ShareGroups {
             }
         };
         config.check()?;
+        if config.get_dead_letter_topic().is_some_and(|letters| letters == name) {
+            return Err(Error::illegal_state(format!(
+                "the queue {name} cannot be its own dead-letter topic, because failed jobs would loop forever: open it with \
+                 another errors.deadletterqueue.topic.name"
+            )));
+        }
         let member = self.join_as(&config, MemberKind::Queue, &mut wakeups)?;
         if let Ok(Ok(Some(old))) = stored.as_ref().map(|stored| decode(name, stored)) {
             log_changes(name, &old, &config);

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use thalweg::queue::{Queue, QueueConfig};
+use thalweg::queue::{Queue, QueueConfig, ShareConsumerConfig};
 use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{
@@ -334,4 +334,26 @@ fn redrive_that_raises_segment_bytes_keeps_a_concurrent_change_of_settings() {
         });
         assert_eq!(settings().get_retention(), retention);
     });
+}
+
+#[test]
+fn queue_that_is_refused_as_its_own_dead_letter_topic_keeps_its_settings() {
+    let store = TestDir::new();
+    let broker = store.open();
+    let _open = broker.queue("q").unwrap();
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("q");
+    let error = broker.queue_with("q", QueueConfig::new().group(group)).unwrap_err();
+    assert!(error.to_string().contains("its own dead-letter topic"), "{error}");
+    broker.queue("q").unwrap();
+}
+
+#[test]
+fn repeated_deletion_of_the_queue_of_letters_does_not_advise_deleting_its_topic() {
+    let store = TestDir::new();
+    let broker = store.open();
+    let _writer = broker.queue("q").unwrap();
+    drop(broker.queue("dlq.q").unwrap());
+    broker.delete_queue("dlq.q").unwrap();
+    let error = broker.delete_queue("dlq.q").unwrap_err().to_string();
+    assert!(error.contains("the dead-letter topic of another") && !error.contains("delete_topic"), "{error}");
 }
