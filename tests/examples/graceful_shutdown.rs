@@ -4,10 +4,12 @@
 
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 
 use thalweg::{Broker, ConsumerConfig, Offset, OffsetAndMetadata, TopicPartition};
+
+use crate::example;
 
 #[test]
 fn signal_causes_clean_shutdown_and_commit() {
@@ -68,7 +70,7 @@ struct ExampleProcess {
 
 impl ExampleProcess {
     fn start(dir: &Path) -> Self {
-        let mut command = Command::new(example());
+        let mut command = Command::new(example("graceful_shutdown"));
         command.arg(dir).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let stdout = BufReader::new(process.stdout.take().unwrap()).lines();
@@ -108,12 +110,4 @@ fn final_state(dir: &Path) -> (bool, Offset, Offset) {
     let clean = broker.recovery().clean;
     broker.close().unwrap();
     (clean, end, committed)
-}
-
-/// Returns the path of the example. Cargo builds examples with the tests, but gives tests only the paths of binaries.
-fn example() -> PathBuf {
-    let test = std::env::current_exe().unwrap(); // target/<profile>/deps/examples-<hash>
-    let example = test.parent().and_then(Path::parent).unwrap().join("examples/graceful_shutdown");
-    assert!(example.exists(), "{} is missing: cargo build --example graceful_shutdown", example.display());
-    example
 }

@@ -10,6 +10,8 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 use thalweg::{Broker, FetchOptions, TopicConfig, TopicPartition};
 
+use crate::example;
+
 const TOPIC: &str = "quickstart";
 const BUNDLED: &[u8] = include_bytes!("../../examples/quickstart/quickstart.log");
 
@@ -404,14 +406,5 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn quickstart<S: AsRef<OsStr>>(arguments: &[S]) -> Output {
-    Command::new(example()).args(arguments).output().unwrap()
-}
-
-/// Returns the path of the example. Cargo builds examples with the tests, but gives tests only the paths of binaries.
-fn example() -> PathBuf {
-    let test = std::env::current_exe().unwrap(); // target/<profile>/deps/examples-<hash>
-    let example = test.parent().and_then(Path::parent).unwrap().join("examples/quickstart");
-    let example = example.with_extension(std::env::consts::EXE_EXTENSION);
-    assert!(example.exists(), "{} is missing: cargo build --example quickstart", example.display());
-    example
+    Command::new(example("quickstart")).args(arguments).output().unwrap()
 }
