@@ -120,7 +120,8 @@ pub(super) fn compress(state: &mut Option<FrameWriter>, input: &[u8], out: &mut 
         FrameEncoder::with_frame_info(info, Vec::new())
     });
     std::mem::swap(encoder.get_mut(), out);
-    let written = encoder.write_all(input).is_ok() && encoder.try_finish().is_ok();
+    // Without the flush, the encoder would add the content size to a frame of one block, which Kafka's clients do not.
+    let written = encoder.write_all(input).and_then(|()| encoder.flush()).is_ok() && encoder.try_finish().is_ok();
     std::mem::swap(encoder.get_mut(), out);
     if !written {
         *state = None; // the encoder is stuck in the middle of a frame
