@@ -196,6 +196,15 @@ mod tests {
         assert_eq!((id.len(), id[0], &id[1..]), (17, 1, &Md5::digest(b"\"long\"")[..]));
     }
 
+    /// A directory keeps the text of each schema, and its records cannot be read without it.
+    #[test]
+    fn lax_schemas_that_earlier_releases_accepted_still_parse() {
+        for attribute in [r#""doc": null"#, r#""aliases": null"#, r#""aliases": "old""#] {
+            let text = format!(r#"{{"type": "record", "name": "r", {attribute}, "fields": []}}"#);
+            assert!(AvroSchema::parse(&text).is_ok(), "{text}");
+        }
+    }
+
     #[test]
     fn whitespace_inside_json_strings_is_preserved() {
         assert_eq!(without_spaces(r#"{ "a b\" c\\" : " \" " }"#), r#"{"a b\" c\\":" \" "}"#);
