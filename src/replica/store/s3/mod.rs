@@ -154,7 +154,8 @@ impl Store for S3Store {
             let (path, options) = (self.path(name), GetOptions::new().with_range(Some(range)));
             let read = self.run(|client| async move {
                 let response = client.get_opts(&path, options).await?;
-                Ok((response.range.clone(), response.bytes().await?))
+                // `GetResult::bytes` would refuse a response that has broken off.
+                Ok((response.range.clone(), object_store::collect_bytes(response.into_stream(), None).await?))
             });
             let (range, part) = match read {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(earlier.into()), // it is empty
