@@ -197,7 +197,8 @@ fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerErr
 /// Reads a big-endian `i32` that must not be negative.
 fn take_count(rest: &mut &[u8]) -> Result<usize, DeserializerError> {
     let count = i32::from_be_bytes(take(rest, size_of::<i32>())?.try_into()?);
-    Ok(usize::try_from(count)?)
+    usize::try_from(count)
+        .map_err(|_| format!("the list has the count or length {count}, which is out of range").into())
 }
 
 /// Encodes a count, index or length as a big-endian `i32`.
