@@ -102,8 +102,20 @@ impl AtomicBool {
 #[derive(Debug)]
 pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
-/// A mutex guard. The inner guard is `None` only while a [`Condvar`] is waiting with it.
-pub(crate) struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
+pub(crate) struct MutexGuard<'a, T> {
+    mutex: &'a loom::sync::Mutex<T>,
+    /// This is `None` only while a [`Condvar`] is waiting with the guard.
+    held: Option<loom::sync::MutexGuard<'a, T>>,
+}
+
+impl<T> Drop for MutexGuard<'_, T> {
+    /// After a failure, the suspended threads unwind outside the model, where an unlock would abort the process.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::mem::forget(self.held.take());
+        }
+    }
+}
 
 impl<T> Mutex<T> {
     pub(crate) fn new(value: T) -> Self {
@@ -111,11 +123,11 @@ impl<T> Mutex<T> {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        MutexGuard(Some(self.0.lock().unwrap()))
+        MutexGuard { mutex: &self.0, held: Some(self.0.lock().unwrap()) }
     }
 
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        self.0.try_lock().ok().map(|guard| MutexGuard(Some(guard)))
+        self.0.try_lock().ok().map(|guard| MutexGuard { mutex: &self.0, held: Some(guard) })
     }
 }
 
@@ -123,18 +135,23 @@ impl<T> Deref for MutexGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().unwrap()
+        self.held.as_ref().unwrap()
     }
 }
 
 impl<T> DerefMut for MutexGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.0.as_mut().unwrap()
+        self.held.as_mut().unwrap()
     }
 }
 
+/// Works as loom's does, but owns no guard while it waits, which a reported deadlock would drop outside the model.
 #[derive(Debug)]
-pub(crate) struct Condvar(loom::sync::Condvar);
+pub(crate) struct Condvar {
+    /// Each operation changes this, so that loom tries them in every order. It adds no happens-before relation.
+    operations: loom::sync::atomic::AtomicUsize,
+    waiting: std::sync::Mutex<Vec<loom::thread::Thread>>,
+}
 
 /// The result of a wait with a deadline.
 pub(crate) struct WaitTimeoutResult;
@@ -147,11 +164,15 @@ impl WaitTimeoutResult {
 
 impl Condvar {
     pub(crate) fn new() -> Self {
-        Condvar(loom::sync::Condvar::new())
+        Condvar { operations: loom::sync::atomic::AtomicUsize::new(0), waiting: std::sync::Mutex::default() }
     }
 
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
-        guard.0 = guard.0.take().map(|held| self.0.wait(held).unwrap());
+        self.operations.fetch_add(1, Ordering::Relaxed);
+        self.waiting.lock().unwrap().push(loom::thread::current());
+        guard.held = None;
+        loom::thread::park();
+        guard.held = Some(guard.mutex.lock().unwrap());
     }
 
     /// Times out immediately, because the model has no clock.
@@ -160,6 +181,7 @@ impl Condvar {
     }
 
     pub(crate) fn notify_all(&self) {
-        self.0.notify_all();
+        self.operations.fetch_add(1, Ordering::Relaxed);
+        self.waiting.lock().unwrap().drain(..).for_each(|thread| thread.unpark());
     }
 }
