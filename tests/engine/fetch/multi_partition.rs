@@ -460,6 +460,7 @@ fn fetcher_reads_every_record_once_in_order_under_load() {
 /// A task waker that interrupts the fetcher when it is dropped.
 struct WakesWhenDropped(thalweg::fetch::Waker);
 
+#[expect(clippy::manual_noop_waker, reason = "this waker acts when it is dropped")]
 impl Wake for WakesWhenDropped {
     fn wake(self: Arc<Self>) {}
 }

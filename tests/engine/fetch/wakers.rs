@@ -122,6 +122,7 @@ fn panicking_waker_does_not_block_other_wakeups_on_append() {
 fn waker_panicking_on_drop_does_not_block_other_fetch_deadlines() {
     in_virtual_time(|| {
         struct Drops;
+        #[expect(clippy::manual_noop_waker, reason = "this waker acts when it is dropped")]
         impl Wake for Drops {
             fn wake(self: Arc<Self>) {}
         }

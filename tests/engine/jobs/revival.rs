@@ -408,7 +408,7 @@ fn reset_does_not_revive_a_dead_job_whose_record_is_removed() {
     let topic =
         thalweg::TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(1000);
     let w = World::with(QueueConfig::new().topic(topic));
-    let [dead, ..] = [b'a', b'b', b'c', b'd'].map(|job| w.q.job([job; 600]).key("same").push().wait().unwrap());
+    let [dead, ..] = b"abcd".map(|job| w.q.job([job; 600]).key("same").push().wait().unwrap());
     reject_next(&w);
     w.run_all();
     assert!(0 < w.broker.compact_now().unwrap().records_removed);
