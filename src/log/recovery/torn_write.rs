@@ -76,7 +76,9 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         let is_unwritten = if is_blank(sector) {
             first + leading_zeros < next
         } else {
-            (!is_one_byte || read == 1) && is_noise(sector)
+            // Noise differs in only one byte if the batch has hardly more than that in this sector.
+            let batch_ends_early = first + size <= pos + 4 && HEADER_LEN <= read;
+            (!is_one_byte || read == 1 || batch_ends_early) && is_noise(sector)
         };
         if is_unwritten {
             // If another batch comes first, the declared size is corrupt, and this sector lies outside the batch.

@@ -195,3 +195,23 @@ fn changed_byte_is_told_from_an_unwritten_sector_whatever_the_records_contain() 
         }
     }
 }
+
+/// The checksum then shows one wrong byte, as it does for corruption. Only the rest of the sector tells them apart.
+#[test]
+fn last_byte_of_a_batch_in_an_unwritten_sector_is_no_corruption() {
+    let mut random = Random(1);
+    let noise: Vec<_> = (0..512).map(|_| 1 + random.below(255) as u8).collect();
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path().join("data"), config()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    send_each(&broker, [&noise[..443]; 3]);
+    assert_eq!(broker.partition(&tp(0)).unwrap().size().unwrap(), 3 * 513);
+    disk.kill_broker(broker);
+    let run = Run { dir, disk, first_operation: 0 };
+    for (bytes, is_corrupt) in [(&noise[..1], true), (&noise[..], false)] {
+        let after = run.write(&Cut { at: run.disk.operations(), survival: Survival::Everything, seed: 0 });
+        overwrite(&after.join("t-0/00000000000000000000.log"), 512, bytes);
+        let found = verify(&after).unwrap();
+        assert_eq!(needs_repair(&found), is_corrupt, "{found}");
+    }
+}
