@@ -7,7 +7,7 @@ use crate::collections::SharedSort;
 use crate::record::{BatchHeader, HEADER_LEN, Malformed, crc32c_append};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, has_valid_batch_after_damage, scan_until};
 use crate::sys::{DiskFile, SECTOR_BYTES, read_into};
-use crate::types::FilePos;
+use crate::types::{FilePos, Offset};
 
 const SECTOR_LEN: usize = SECTOR_BYTES as usize;
 
@@ -76,9 +76,8 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         let is_unwritten = if is_blank(sector) {
             first + leading_zeros < next
         } else {
-            // Noise differs in only one byte if the batch has hardly more than that in this sector.
-            let batch_ends_early = first + size <= pos + 4 && HEADER_LEN <= read;
-            (!is_one_byte || read == 1 || batch_ends_early) && is_noise(sector)
+            let batch_part_len = (first + size).saturating_sub(pos);
+            (!is_one_byte || read == 1 || is_last_batch_end(sector, batch_part_len, start.offset)) && is_noise(sector)
         };
         if is_unwritten {
             // If another batch comes first, the declared size is corrupt, and this sector lies outside the batch.
@@ -96,6 +95,14 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
     Ok(!unwritten.is_empty()
         && is_blank_range(file, unwritten)?
         && !has_valid_batch_after_damage(file, range, start.offset, start.offset.saturating_add(1))?)
+}
+
+/// Returns whether `sector` has only the last few bytes of the batch at `offset`, and no batch follows them. Noise can then differ from
+/// the batch in only one byte. A following batch can pass for noise if it is compressed, so its base offset decides.
+fn is_last_batch_end(sector: &[u8], batch_part_len: u64, offset: Offset) -> bool {
+    let is_successor = |bytes: &[u8; 8]| (0..1 << 32).contains(&Offset::from_be_bytes(*bytes).wrapping_sub(offset));
+    batch_part_len <= 4
+        && sector.get(batch_part_len as usize..).and_then(<[u8]>::first_chunk).is_some_and(|bytes| !is_successor(bytes))
 }
 
 /// Returns whether a large invalid batch at `start` has a sector that may be unwritten. Its checksum can resemble one wrong byte by chance.
@@ -177,7 +184,7 @@ pub(crate) fn is_blank(sector: &[u8]) -> bool {
     sector.iter().all(|byte| *byte == 0)
 }
 
-/// Returns whether a sector looks random, as an unwritten one does on an encrypted device. One with a batch header does not.
+/// Returns whether a sector looks random, as an unwritten one does on an encrypted device. One with a batch header seldom does.
 pub(crate) fn is_noise(sector: &[u8]) -> bool {
     let mut is_present = [false; 256];
     for byte in sector {
@@ -219,5 +226,16 @@ mod tests {
     fn checksum_shows_whether_only_the_last_bytes_are_wrong() {
         let tail = |found: &[u8]| shortest_wrong_tail(crc32c_append(0, b"abcdefgh") ^ crc32c_append(0, found));
         assert_eq!([tail(b"abcdefg\0"), tail(b"abcdef\0\0"), tail(b"abcde\0\0\0"), tail(b"a??defgh")], [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn following_batch_that_looks_like_noise_rules_out_an_unwritten_sector() {
+        let offset: Offset = 5_000_000_000;
+        let mut sector: Vec<u8> = (0..=u8::MAX).cycle().skip(1).take(SECTOR_LEN).collect();
+        assert!(is_last_batch_end(&sector, 1, offset));
+        sector[1..9].copy_from_slice(&(offset + 10).to_be_bytes());
+        assert!(is_noise(&sector));
+        assert!(!is_last_batch_end(&sector, 1, offset));
+        assert!(!is_last_batch_end(&sector[..8], 1, offset), "the file ends before a base offset would");
     }
 }
