@@ -114,7 +114,8 @@ impl LossRecorder<'_> {
 pub(crate) fn append_loss_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
     let path = &dir.join(name);
     let file = open_or_create(disk, crate::entries::TEMP_FILE_NAME, path)?;
-    let (len, mut last) = (file.len()?, *b"\n");
+    let len = file.len()?;
+    let mut last = *b"\n";
     file.read_at(&mut last, len.saturating_sub(1))?;
     let end_of_torn_line = if last == *b"\n" { "" } else { "\n" };
     file.write_at(format!("{end_of_torn_line}{line}").as_bytes(), len)?;
