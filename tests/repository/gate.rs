@@ -57,6 +57,8 @@ fn release_run_repeats_only_the_steps_that_have_not_passed_on_its_commit() {
     assert_eq!([run(), run()], [(false, true); 2]);
     gate.shell("touch target/works", &[]);
     assert_eq!([run(), run()], [(true, true), (true, false)]);
+    gate.shell("echo >>.ci/searched.jsonl", &[]);
+    assert_eq!(run(), (true, false));
     gate.shell("touch uncommitted", &[]);
     assert_eq!(run(), (false, false));
     gate.shell(COMMIT, &[]);
@@ -115,22 +117,59 @@ fn failed_step_fails_the_run_and_reports_its_skips() {
     );
 }
 
-#[test]
-fn search_counts_each_turn_of_its_ledger_once() {
+/// Returns a copy of the gate whose ledger has these turns: a search, its seeds and its seconds. Without Python, it prints a skip.
+fn gate_with_ledger(turns: &[(&str, &str, u32)]) -> Option<Gate> {
     let check = "import sys; sys.exit(sys.version_info < (3, 15))";
     if !Command::new("python3").args(["-c", check]).output().is_ok_and(|output| output.status.success()) {
-        return println!("skipped: no Python 3.15 or newer to read the ledger with");
+        println!("skipped: no Python 3.15 or newer to read the ledger with");
+        return None;
     }
-    let gate = Gate::new("", "");
     // The copy has no source, and this is the hash of nothing.
-    let turn = |seeds: &str| {
-        format!(r#"{{"search":"simulation","commit":"a","source":"e3b0c44298fc1c14","seeds":"{seeds}","seconds":60}}"#)
-    };
-    let ledger = [turn("0..100"), turn("100..200"), String::new(), turn("0..100")].join("\n");
-    fs::write(gate.0.path().join(".ci/searched.jsonl"), ledger).unwrap();
+    let source = "e3b0c44298fc1c14";
+    let lines = turns.iter().map(|(search, seeds, seconds)| {
+        format!(r#"{{"search":"{search}","commit":"a","source":"{source}","seeds":"{seeds}","seconds":{seconds}}}"#)
+    });
+    let gate = Gate::new("", "");
+    fs::write(gate.0.path().join(".ci/searched.jsonl"), Vec::from_iter(lines).join("\n\n")).unwrap();
+    Some(gate)
+}
+
+/// Runs `.ci/search` with a `cargo` that returns a shell script as the simulation. Returns what it has printed.
+fn search_with_program(gate: &Gate, script: &str, arguments: &[&str]) -> String {
+    let program = gate.0.path().join("target/program");
+    let built = format!(r#"{{"executable":{program:?},"manifest_path":{program:?},"target":{{"name":"simulation"}}}}"#);
+    let write = r#"mkdir -p target && cd target && printf '#!/bin/sh\n%s\n' "$1" >cargo && printf '#!/bin/sh\n%s\n' "$2" >program"#;
+    gate.shell(&format!("{write} && chmod +x cargo program"), &[&format!("echo '{built}'"), script]);
+    let path = format!("{}/target:{}", gate.0.path().display(), std::env::var("PATH").unwrap());
+    let mut search = Command::new(gate.0.path().join(".ci/search"));
+    let output = search.args(arguments).env("PATH", path).env_remove("CARGO_TARGET_DIR").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn search_counts_each_turn_of_its_ledger_once() {
+    let turns = [("0..100", 60), ("100..200", 60), ("0..100", 60), ("100..200", 70)];
+    let Some(gate) = gate_with_ledger(&turns.map(|(seeds, seconds)| ("simulation", seeds, seconds))) else { return };
     let output = Command::new(gate.0.path().join(".ci/search")).arg("--check").output().unwrap();
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("   2.0 of 36 minutes  simulation\n"), "{output:?}");
+}
+
+#[test]
+fn search_does_not_count_the_time_that_a_turn_waits() {
+    let Some(gate) = gate_with_ledger(&[]) else { return };
+    let printed = search_with_program(&gate, "sleep 1; echo test result: ok. 1", &["--seed=7", "0.001", "connected"]);
+    assert!(printed.contains("connected 7..507: passed (0 s)\n"), "{printed}");
+}
+
+#[test]
+fn remaining_search_ends_when_it_has_had_its_time() {
+    let Some(gate) = gate_with_ledger(&[("connected", "0..500", 239), ("real_disk", "0..30", 120)]) else { return };
+    // The kernel sends the signal when the script has used a second of processor time.
+    let script = "trap 'echo test result: ok. 1; exit 0' XCPU; ulimit -S -t 1; while :; do :; done";
+    let printed = search_with_program(&gate, script, &["--seed=500", "--remaining", "connected", "real_disk"]);
+    assert!(printed.starts_with("connected 500..1000: passed") && printed.lines().count() == 1, "{printed}");
 }
 
 #[test]
