@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::dead_letters::pending_deletions::PendingTopicDeletions;
 use super::in_flight::{DeliveryTime, InFlightRecords, Micros};
 use super::isolation::PoisonRecordIsolation;
 use super::partition::{SharePartition, micros};
@@ -43,6 +44,7 @@ pub(super) struct ShareContext {
     pub(super) settings: StoredSettings,
     pub(super) poison_record_isolation: PoisonRecordIsolation,
     pub(super) queues: QueueRegistry,
+    pub(super) pending_topic_deletions: PendingTopicDeletions,
 }
 
 impl ShareContext {

@@ -211,7 +211,12 @@ impl SharePartition {
             count += 1;
             Ok(())
         });
-        match sync(target.map(|target| (Arc::clone(&target), target.log_end().unwrap_or(0)))) {
+        let write = target.map(|target| {
+            self.group.context.pending_topic_deletions.check_not_announced(target.name().topic())?;
+            let end = target.log_end()?; // fails if such a deletion has already finished
+            Ok((target, end))
+        });
+        match write.transpose().and_then(sync) {
             Ok(()) => (count, appended.and(recorded)),
             failed => (0, failed),
         }

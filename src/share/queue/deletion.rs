@@ -37,16 +37,11 @@ impl ShareGroups {
         }
         let mut guard = has_group.then(|| self.existing_group(name)?.block_joins(false)).transpose()?;
         let shares = guard.iter().flat_map(|guard| guard.group.share_partitions()).collect::<Vec<_>>();
-        if !self.holds_letters_of_other_queue(name)? {
-            none_if_unknown(delete_topic(name))?;
-        }
+        self.delete_topic_unless(name, &|| self.holds_letters_of_other_queue(name), &delete_topic)?;
         guard.iter().for_each(|guard| guard.group.notify_available()); // nothing would wake its idle workers later
         shares.iter().for_each(|share| share.stop_dead_letter_writes());
         self.discard_dead_letters_of_deleted_queue(name)?;
-        let letters = format!("dlq.{name}");
-        if !self.is_used_by_others(&letters, name)? {
-            self.delete_dead_letter_topic(&letters, &delete_topic)?;
-        }
+        self.delete_unused_dead_letter_topic(name, &delete_topic)?;
         guard.as_mut().map_or(Ok(()), |guard| self.delete_locked(guard))?;
         let _altering = context.settings.alter_lock.lock();
         // Another thread may have created the queue again.
@@ -99,15 +94,39 @@ impl ShareGroups {
             return Ok(());
         }
         let Ok(mut guard) = self.existing_group(name)?.block_joins(true) else { return Ok(()) };
-        self.delete_dead_letter_topic(&letters, delete_topic)?;
+        self.delete_unused_dead_letter_topic(name, delete_topic)?;
         self.delete_locked(&mut guard)?;
         context.store_settings(name, &Default::default())
     }
 
-    fn delete_dead_letter_topic(&self, letters: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {
-        none_if_unknown(delete_topic(letters))?;
-        let redrives = redrive_tracking_group_id(letters);
-        self.has_share_group(&redrives)?.then(|| self.delete(&redrives)).transpose().map(drop)
+    fn delete_unused_dead_letter_topic(&self, queue: &str, delete_topic: &dyn Fn(&str) -> Result<()>) -> Result<()> {
+        let letters = format!("dlq.{queue}");
+        let is_deleted =
+            self.delete_topic_unless(&letters, &|| self.is_used_by_others(&letters, queue), delete_topic)?;
+        let redrives = redrive_tracking_group_id(&letters);
+        if is_deleted && self.has_share_group(&redrives)? {
+            self.delete(&redrives)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes `topic` unless it `is_needed`, which must look for letters. Returns whether the topic is gone. A group that begins to
+    /// send its letters there meanwhile writes them again afterwards.
+    fn delete_topic_unless(
+        &self,
+        topic: &str,
+        is_needed: &dyn Fn() -> Result<bool>,
+        delete_topic: &dyn Fn(&str) -> Result<()>,
+    ) -> Result<bool> {
+        // An announcement could duplicate the letters of a topic that stays, so the usual case must not get that far.
+        if is_needed()? {
+            return Ok(false);
+        }
+        let _announcement = self.context.pending_topic_deletions.announce(topic);
+        if is_needed()? {
+            return Ok(false);
+        }
+        none_if_unknown(delete_topic(topic)).map(|_| true)
     }
 
     /// Returns whether the topic of `queue` is a dead-letter topic with letters that nobody has redriven or discarded, or one
@@ -164,5 +183,41 @@ impl ShareGroups {
             is_used |= group != redrives && topics.iter().any(|topic| topic.name == letters);
         }
         Ok(is_used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::config::{BrokerConfig, ShareConsumerConfig};
+    use crate::queue::QueueConfig;
+    use crate::simulation::{Background, SimulatedDisk};
+
+    #[test]
+    fn letter_survives_a_deletion_that_has_already_found_its_topic_unused() {
+        for letters in ["old", "dlq.old"] {
+            let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+            let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+            let reject_one = |name, config| {
+                let queue = broker.queue_with(name, config).unwrap();
+                queue.push("job").unwrap().wait().unwrap();
+                queue.take(Duration::ZERO).unwrap().unwrap().reject("never").detach();
+                Background::of(&broker).run_timers();
+            };
+            reject_one("old", QueueConfig::new());
+
+            let delete_topic = |topic: &str| {
+                if topic == letters {
+                    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name(letters);
+                    reject_one("new", QueueConfig::new().group(group));
+                }
+                broker.engine().delete_topic(topic)
+            };
+            broker.engine().share_groups.delete_queue("old", delete_topic).unwrap();
+            disk.clock().advance(Duration::from_secs(1));
+            Background::of(&broker).run_timers();
+            assert_eq!(broker.dead_letters("new").unwrap().len(), 1, "{letters}");
+        }
     }
 }
