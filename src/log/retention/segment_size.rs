@@ -57,6 +57,13 @@ impl Log {
         size_limit(&self.config()).map_or(0, |limit| self.size().saturating_sub(limit))
     }
 
+    /// Like [`excess_bytes`](Log::excess_bytes), for a deletion that does not exclude changes of the settings. It reads the size first,
+    /// or an old limit could meet records that were appended after it was raised.
+    pub(in crate::log) fn excess_bytes_to_delete(&self) -> u64 {
+        let size = self.size();
+        size_limit(&self.config()).map_or(0, |limit| size.saturating_sub(limit))
+    }
+
     /// Returns whether the oldest segment is beyond `retention.bytes`, and the excess is worth the syncs of a deletion.
     pub(crate) fn has_excess_segment(&self) -> bool {
         let excess = self.excess_bytes();
