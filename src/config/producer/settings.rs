@@ -86,8 +86,8 @@ settings! {
         "batch.size" in INT_BYTES;
         batch_size(bytes): usize = 16_384, get_batch_size;
 
-        /// `linger.ms`: the longest time for which a batch that is not full waits for more records. Default 5, range 0 to
-        /// 9223372036854775807. As in Kafka, values above 2147483647 are capped.
+        /// `linger.ms`: the longest time for which a batch that is not full waits for more records; unless it is set, a batch that needs a sync
+        /// normally leaves with the next one. Default 5, range 0 to 9223372036854775807. As in Kafka, values above 2147483647 are capped.
         ///
         /// Unless you set a value above zero, a batch that needs a sync [leaves with the next one](crate::manual::producer#when-a-record-leaves),
         /// which starts as soon as the device is free. A value above zero makes it wait for the whole time, even if that value is 5.
