@@ -143,6 +143,7 @@ pub(super) fn append_dead_letter(
     engine.topics.admit(SpaceRequest::new(kind, size as u64), Patience::Free).map_err(Refusal::report)?;
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();
+    engine.share_groups.check_letters_are_kept(&letters)?; // a queue with this name can be deleted
     Ok(PendingWrite::with_durability(letters, appended?.end_offset, Durability::Fsync))
 }
 
@@ -168,6 +169,27 @@ mod tests {
         let new = create_partition(&broker);
         assert_eq!(rejections.attempts_and_reason_if_exhausted(&config, &new, 7), None);
         assert!(!rejections.is_dead_lettered(&new, 7));
+    }
+
+    #[test]
+    fn letter_fails_if_the_deletion_of_a_queue_has_already_found_its_topic_unused() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        drop(broker.queue(DEAD_LETTER_GROUP).unwrap());
+        let source = create_partition(&broker);
+        let producer = broker.producer(crate::ProducerConfig::new()).unwrap();
+        producer.send(crate::ProducerRecord::new("t", "rejected")).unwrap().wait().unwrap();
+        let fetched = source.fetch(0, &crate::FetchOptions::new()).unwrap();
+        let records = fetched.decode(true).unwrap();
+        let record = records.iter().next().unwrap();
+        let append = || append_dead_letter(broker.engine(), WriteKind::DeadLetter, source.name(), &record, 1, "large");
+        let delete_topic = |topic: &str| {
+            assert!(topic != "dlq.mirror" || append().is_err());
+            broker.engine().delete_topic(topic)
+        };
+        broker.engine().share_groups.delete_queue(DEAD_LETTER_GROUP, delete_topic).unwrap();
+        assert!(append().is_ok());
+        assert_eq!(broker.dead_letters(DEAD_LETTER_GROUP).unwrap().len(), 1);
     }
 
     #[test]

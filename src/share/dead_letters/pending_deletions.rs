@@ -40,3 +40,12 @@ impl Drop for DeletionAnnouncement<'_> {
         }
     }
 }
+
+#[cfg(feature = "kafka")]
+impl crate::share::ShareGroups {
+    /// Fails if the letters that the mirror has just appended to `partition` may be deleted with its topic.
+    pub(crate) fn check_letters_are_kept(&self, partition: &crate::topic::Partition) -> Result<()> {
+        self.context.pending_topic_deletions.check_not_announced(partition.name().topic())?;
+        partition.check_exists()
+    }
+}
