@@ -205,9 +205,11 @@ impl Machine {
         let Some(swept) = scheduler::last_reached("a store that accepts no object is swept") else { return false };
         let environment = &self.world.environment;
         let swept_at = timestamp() - scheduler::elapsed().saturating_sub(swept).as_millis() as i64;
+        // After a jump, only the latest time that the clock has ever shown is a bound on its time at the sweep.
+        let has_jumped = environment.clock.has_jumped_since(Moment::default());
+        let swept_at = if has_jumped { environment.clock.latest_since(Moment::default()) } else { swept_at };
         let expired_until = swept_at - environment.plan.times.replica_retention.as_millis() as i64;
-        environment.clock.has_jumped_since(Moment::default())
-            || points.iter().all(|point| point.time <= if point.is_intact { swept_at } else { expired_until })
+        points.iter().all(|point| point.time <= if point.is_intact { swept_at } else { expired_until })
     }
 
     fn cut_power_of_store(&mut self, process: &Process) {

@@ -101,6 +101,7 @@ impl Machine {
             }
         } else if process.plan.sometimes(Feature::LinkedCopies, if is_closed { 1 } else { 6 }) {
             self.linked_copy = Some(LinkedCopy::new(&self.data, &process.new_directory("links")));
+            process.models().jobs.on_linked_copy();
         }
     }
 

@@ -124,7 +124,7 @@ struct Job {
     push_end: Option<Moment>,
     /// Whether a crash is known to have lost its record.
     is_lost: bool,
-    /// Whether a restore or a power cut may have lost it among many others, while the time in its id was still to come.
+    /// Whether a restore or a power cut may have lost it after many others, while the time in its id was still to come.
     may_be_lost_early: bool,
     /// When a cancellation was known to be durable.
     cancelled: Option<Moment>,
@@ -179,6 +179,8 @@ pub(crate) struct Jobs {
     opened: Moment,
     /// The first restart after which new jobs may have got the offsets of lost ones.
     first_loss: Moment,
+    /// Whether the files of this process have a second hard link.
+    has_linked_copy: bool,
     /// The restarts before which writes may have been lost.
     lossy_restarts: Vec<Moment>,
     /// The latest time that the wall clock had shown at each event that counts in [`Job::crashes`].
@@ -254,6 +256,7 @@ impl Jobs {
             process_start: Moment::default(),
             opened: Moment::default(),
             first_loss: Moment::NEVER,
+            has_linked_copy: false,
             lossy_restarts: Vec::new(),
             crash_times: Vec::new(),
             purges: None,
@@ -503,9 +506,14 @@ impl Jobs {
             Job { options, absence: Some("its queue was deleted"), ..Job::default() }
         };
         let jobs = self.jobs.iter().map(deleted).collect();
-        let Jobs { process_start, first_loss, .. } = *self;
+        let Jobs { process_start, first_loss, has_linked_copy, .. } = *self;
         let record_due_times = std::mem::take(&mut self.record_due_times);
-        *self = Jobs { jobs, record_due_times, process_start, first_loss, ..Jobs::new(&self.environment) };
+        *self =
+            Jobs { jobs, record_due_times, process_start, first_loss, has_linked_copy, ..Jobs::new(&self.environment) };
+    }
+
+    pub(crate) fn on_linked_copy(&mut self) {
+        self.has_linked_copy = true;
     }
 
     pub(crate) fn begin_close(&mut self) {
@@ -519,10 +527,13 @@ impl Jobs {
             (restart.may_lose_unsynced(Need::Queue, faults), plan.queue_durability == Durability::Fsync);
         let may_lose_jobs = may_lose_unsynced && !is_synced;
         let may_be_lost = |job: &&Job| may_lose_jobs || restart.is_restore() && restart.keep(job.stored).is_none();
-        let may_lose_many = PUSH_TIMES_IF_LOWERED < self.jobs.iter().filter(may_be_lost).count();
+        // A delay or a redrive appends a record later than the job's push, perhaps after a backup that has the job.
+        let is_appended_later = |job: &Job| job.options.due.is_some() || job.redriven.is_some();
+        let lost = self.jobs.iter().filter(|job| may_be_lost(job) || restart.is_restore() && is_appended_later(job));
+        let lost_appends = Vec::from_iter(lost.flat_map(|job| [Some(job.pushed), job.redriven]).flatten());
         let may_lack_space = faults.has_lacked_space();
         // After a disk error, or the copy of a linked segment, a process does not leave the file that tells a kill from a power cut.
-        let may_have_unshared = plan.has(Feature::LinkedCopies) && !restart.is_after_close;
+        let may_have_unshared = std::mem::take(&mut self.has_linked_copy) && !restart.is_after_close;
         let looks_like_loss =
             !is_synced && (may_have_unshared || faults.disturbs(Need::Everything, self.process_start));
         let crashes = |since| usize::from(!restart.is_after_close) + faults.count(Need::Deliveries, since);
@@ -531,7 +542,10 @@ impl Jobs {
                 run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
             }
             job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
-            job.may_be_lost_early |= may_lose_many && job.stored.is_none() && timestamp() < job.pushed_at;
+            let appended = if is_appended_later(job) { None } else { job.push_end };
+            let lost_until_job = lost_appends.iter().filter(|start| **start < appended.unwrap_or(Moment::NEVER));
+            job.may_be_lost_early |=
+                job.stored.is_none() && timestamp() < job.pushed_at && PUSH_TIMES_IF_LOWERED < lost_until_job.count();
             job.cancelled = restart.keep(job.cancelled).filter(|_| !(may_lose_jobs && job.is_only_replaced));
             let is_disturbed = faults.disturbs(Need::Queue, job.runs.last().map_or(job.pushed, |run| run.start));
             let is_end_kept = job.is_end_durable || !may_lose_unsynced && !is_disturbed;
