@@ -81,5 +81,9 @@ idle_machine() {
 
 # Release. The library's present source must have had enough search.
 searched() {
+    if git diff HEAD -- .ci/searched.jsonl | grep '^-.*"failure"'; then
+        echo "this commit's ledger has a failure; remove it in the commit that fixes it"
+        return 1
+    fi
     .ci/search --check
 }

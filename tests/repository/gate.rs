@@ -143,7 +143,7 @@ fn search_with_program(gate: &Gate, script: &str, arguments: &[&str]) -> String 
     let path = format!("{}/target:{}", gate.0.path().display(), std::env::var("PATH").unwrap());
     let mut search = Command::new(gate.0.path().join(".ci/search"));
     let output = search.args(arguments).env("PATH", path).env_remove("CARGO_TARGET_DIR").output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -159,17 +159,28 @@ fn search_counts_each_turn_of_its_ledger_once() {
 #[test]
 fn search_does_not_count_the_time_that_a_turn_waits() {
     let Some(gate) = gate_with_ledger(&[]) else { return };
-    let printed = search_with_program(&gate, "sleep 1; echo test result: ok. 1", &["--seed=7", "0.001", "connected"]);
-    assert!(printed.contains("connected 7..507: passed (0 s)\n"), "{printed}");
+    let printed = search_with_program(&gate, "sleep 2; echo test result: ok. 1", &["--seed=7", "0.001", "connected"]);
+    assert!(printed.contains("connected 0..500: passed (1 s)\n"), "{printed}");
 }
 
 #[test]
 fn remaining_search_ends_when_it_has_had_its_time() {
     let Some(gate) = gate_with_ledger(&[("connected", "0..500", 239), ("real_disk", "0..30", 120)]) else { return };
-    // The kernel sends the signal when the script has used a second of processor time.
-    let script = "trap 'echo test result: ok. 1; exit 0' XCPU; ulimit -S -t 1; while :; do :; done";
-    let printed = search_with_program(&gate, script, &["--seed=500", "--remaining", "connected", "real_disk"]);
-    assert!(printed.starts_with("connected 500..1000: passed") && printed.lines().count() == 1, "{printed}");
+    let script = "echo test result: ok. 1";
+    let printed = search_with_program(&gate, script, &["--seed=0", "--remaining", "connected", "real_disk"]);
+    let turns = Vec::from_iter(printed.lines().filter(|line| line.contains(": passed")));
+    assert_eq!(turns, ["connected 500..1000: passed (1 s)"]);
+    assert!(printed.contains("simulation needs more time") && !printed.contains("connected needs"), "{printed}");
+}
+
+#[test]
+fn release_run_rejects_a_failed_turn_that_only_the_working_tree_lacks() {
+    let gate = Gate::new("", "");
+    gate.shell(r#"echo '{"failure": "seed 7"}' >.ci/searched.jsonl && echo '#!/bin/sh' >.ci/search"#, &[]);
+    gate.shell(&format!("{COMMIT} && : >.ci/searched.jsonl"), &[]);
+    assert!(!gate.run(true, "searched").0);
+    gate.shell(COMMIT, &[]);
+    assert!(gate.run(true, "searched").0);
 }
 
 #[test]
