@@ -188,7 +188,7 @@ mod tests {
             broker.engine().delete_topic(topic)
         };
         broker.engine().share_groups.delete_queue(DEAD_LETTER_GROUP, delete_topic).unwrap();
-        assert!(append().is_ok());
+        append().unwrap().wait().unwrap();
         assert_eq!(broker.dead_letters(DEAD_LETTER_GROUP).unwrap().len(), 1);
     }
 
