@@ -46,6 +46,8 @@ allowances! {
     RecordTakenByTimer,
     /// A sender compacts a log for a second before a full store refuses its record.
     LateSendAfterCompaction,
+    /// An async poll waits for the syncs of its rebalance, which its timeout does not limit, while their thread frees space in a full store.
+    LateAsyncPollAfterRebalance,
     /// An aborted record is gone, because `drop-oldest` has trimmed a segment since.
     AbortedRecordOfTrimmedSegment,
     /// An offset has expired.

@@ -1,6 +1,6 @@
 //! The members of a consumer group, which join, poll, commit, fall silent and leave.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use thalweg::consumer::{ListenerResult, Rebalance, RebalanceListener};
 use thalweg::scheduler::{reach, thread};
@@ -9,7 +9,7 @@ use thalweg::{ConsumerConfig, Error, ErrorKind, OffsetAndMetadata, TopicPartitio
 
 use super::Actors;
 use super::polls::{Poller, Positions};
-use crate::history::LATENESS_MAX;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::models::faults::Need;
 use crate::models::topics::{STABLE, TOPICS, partition_name};
 use crate::plan::Feature;
@@ -22,6 +22,7 @@ struct Listener {
     process: Arc<Process>,
     member: usize,
     positions: Positions,
+    assigned_at: Arc<Mutex<Option<Moment>>>,
 }
 
 impl RebalanceListener for Listener {
@@ -30,7 +31,9 @@ impl RebalanceListener for Listener {
         lock(&self.positions).extend(numbers().map(|number| (number, None)));
         if self.process.phase() < Phase::Closing {
             self.process.note(format!("member#{} gets the partitions {:?}", self.member, Vec::from_iter(numbers())));
-            self.process.models().group.assign(numbers(), self.member, self.process.now());
+            let (mut models, now) = (self.process.models(), self.process.now());
+            models.group.assign(numbers(), self.member, now);
+            *lock(&self.assigned_at) = Some(now);
         }
         Ok(())
     }
@@ -60,7 +63,8 @@ impl Actors<'_> {
     fn join_and_poll(&self, member: usize) -> Option<()> {
         let (process, plan) = (self.process, &self.process.plan);
         let mut poller = self.open_poller(Need::Offsets, plan.member_settings(GROUP, member))?;
-        let listener = Listener { process: Arc::clone(process), member, positions: Arc::clone(&poller.positions) };
+        let (positions, assigned_at) = (Arc::clone(&poller.positions), Arc::clone(&poller.assigned_at));
+        let listener = Listener { process: Arc::clone(process), member, positions, assigned_at };
         let subscribe = || poller.consumer.subscribe_with(&[TOPICS[STABLE]], listener);
         process.call(Need::Offsets, format!("member#{member} subscribes"), subscribe)?;
         while process.phase() == Phase::Settling || process.phase() == Phase::Running && !one_in(12) {

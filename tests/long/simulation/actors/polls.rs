@@ -8,12 +8,14 @@ use thalweg::scheduler::reach;
 use thalweg::{Consumer, Error, ErrorKind, Offset, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
+use super::producers::COMPACTION_TIME;
 use super::readers::read_to_end;
+use crate::allowances::Allowance;
 use crate::executor::block_on;
 use crate::history::Moment;
 use crate::models::Span;
 use crate::models::faults::Need;
-use crate::models::fetches::{Answer, Limits};
+use crate::models::fetches::{Answer, LATENESS_MAX, Limits};
 use crate::models::read::{Read, Seen};
 use crate::models::topics::{STABLE, partition_name};
 use crate::process::{Phase, lock};
@@ -26,6 +28,8 @@ pub(super) type Positions = Arc<Mutex<BTreeMap<i32, Option<Offset>>>>;
 pub(super) struct Poller {
     pub(super) consumer: Consumer,
     pub(super) positions: Positions,
+    /// When a rebalance has last given the consumer its partitions.
+    pub(super) assigned_at: Arc<Mutex<Option<Moment>>>,
     limits: Limits,
     is_committed_only: bool,
     records_max: usize,
@@ -54,6 +58,7 @@ impl Actors<'_> {
         Some(Poller {
             consumer,
             positions,
+            assigned_at: Arc::default(),
             limits,
             is_committed_only,
             records_max,
@@ -83,9 +88,10 @@ impl Actors<'_> {
             self.places().any(|place| place.0 == STABLE && process.explains(error, Need::Append(place), errors_since))
                 || need == Need::Offsets && process.explains(error, need, joining_since)
         };
-        let mut end = Moment::NEVER;
+        let (mut end, mut is_async) = (Moment::NEVER, false);
         let reads = process.try_call(need, format!("poll for {timeout:?}"), is_expected, || {
-            let polled = if one_in(3) { block_on(consumer.poll_async(timeout)) } else { consumer.poll(timeout) }?;
+            is_async = one_in(3);
+            let polled = if is_async { block_on(consumer.poll_async(timeout)) } else { consumer.poll(timeout) }?;
             (end, offsets) = (process.now(), polled.next_offsets());
             let reads = polled.partitions().filter_map(|(name, records)| {
                 let records: Vec<_> = records.iter().map(|record| Seen::new(&record)).collect();
@@ -118,13 +124,22 @@ impl Actors<'_> {
             .collect();
         let is_complete = answers.len() == known.len() && before == known && !known.is_empty();
         let is_disturbed = process.is_disturbed(need, call.start)
-            || known.keys().any(|number| process.is_disturbed(Need::Append((STABLE, *number)), call.start));
+            || known.keys().any(|number| process.is_disturbed(Need::Append((STABLE, *number)), call.start))
+            || is_async && self.is_late_after_rebalance(poller, call, timeout);
         let waiting_since = poller.drained_at.filter(|_| is_complete);
         process.models().fetches.check_poll(&poller.limits, &answers, call, timeout, waiting_since, is_disturbed);
         if 0 < count {
             poller.drained_at = (count < poller.records_max).then_some(call.end);
         }
         Some((reads, offsets))
+    }
+
+    /// Returns whether an async poll has exceeded its timeout, and may have waited for the syncs of a rebalance behind a compaction.
+    fn is_late_after_rebalance(&self, poller: &Poller, call: Span, timeout: Duration) -> bool {
+        let time = call.end.free_since(call.start);
+        let has_rebalanced = lock(&poller.assigned_at).is_some_and(|at| call.start <= at);
+        let has_evidence = has_rebalanced && self.has_store_limit() && time < timeout + COMPACTION_TIME;
+        timeout + LATENESS_MAX <= time && Allowance::LateAsyncPollAfterRebalance.applies(has_evidence)
     }
 
     /// Finds the batches from which a poll has returned the records of one partition, and those that follow them.

@@ -29,7 +29,7 @@ use crate::random::{below, one_in, pick};
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(1200);
 
 /// The free time for which a sender may compact a log before a full store refuses its record.
-const COMPACTION_TIME: Duration = Duration::from_secs(1);
+pub(super) const COMPACTION_TIME: Duration = Duration::from_secs(1);
 
 /// The records of one thread whose callbacks have not run yet.
 type PendingCallbacks = Mutex<BTreeSet<(Place, usize)>>;

@@ -14,7 +14,7 @@ use super::topics::Place;
 use crate::history::Moment;
 
 /// How late a call may return, in free time.
-const LATENESS_MAX: Duration = Duration::from_millis(30);
+pub(crate) const LATENESS_MAX: Duration = Duration::from_millis(30);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
