@@ -20,7 +20,11 @@ default_features() {
     (cd "$scratch" && cargo run -p thalweg-quickstart --example quickstart --manifest-path "$root/Cargo.toml")
     run_tests cargo test
     cargo test-slow --no-run
-    run_tests cargo test --test=engine # the other slow suites test nothing that depends on these features
+    # Of the slow suites, only the modules that ask which codecs a build has depend on these features.
+    local modules
+    modules=$(cd tests/engine && grep -rlF 'is_supported()' -- * | sed -E 's|(/mod)?\.rs$|/|; s|/|::|g')
+    # shellcheck disable=SC2086 # a list of arguments
+    run_tests cargo test --test=engine -- $modules
 }
 
 # Long. The comparison with other engines.
