@@ -137,10 +137,15 @@ impl Checkpoint {
         }
     }
 
-    /// Syncs the primary file, which holds `self`, if a killed process may have raised its log start offset or allowed offset gaps
-    /// without that sync. Records are removed on the basis of these two values. The redundant copy shows the omission, because it is
-    /// updated only afterwards.
-    pub(in crate::log) fn sync_unconfirmed_limits(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    /// Makes the primary file, which holds `self`, durable if an earlier process may have raised its log start offset or allowed offset
+    /// gaps without a successful sync. Records are removed on the basis of these two values. The redundant copy shows the omission,
+    /// because it is updated only afterwards.
+    pub(in crate::log) fn sync_unconfirmed_limits(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+        was_closed: bool,
+    ) -> io::Result<()> {
         let limits = |it: &Checkpoint| (it.log_start, it.offset_gaps_allowed_below);
         let is_confirmed = || match parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)) {
             ParsedFile::WellFormed(copy) => limits(&copy.checkpoint) == limits(self),
@@ -149,8 +154,17 @@ impl Checkpoint {
         if limits(self) == (0, 0) || is_confirmed() {
             return Ok(());
         }
-        disk.open(&path(dir), OpenMode::Write)?.sync(SyncPoint::CheckpointInPlace)?;
-        disk.sync_dir(dir, SyncPoint::RecoveredNames)
+        if !was_closed {
+            disk.open(&path(dir), OpenMode::Write)?.sync(SyncPoint::CheckpointInPlace)?;
+            disk.sync_dir(dir, SyncPoint::RecoveredNames)?;
+        }
+        // A failed sync leaves the page clean, so that only another write brings it to the device. That needs space on a
+        // copy-on-write file system, and so is not done without evidence.
+        let file = disk.open(&path(dir), OpenMode::Read)?;
+        match file.page_cache_matches_disk(0..file.len()?) {
+            Ok(false) => self.store_in_place(disk, dir),
+            Ok(true) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns whether the primary file, which holds `self`, is known to be durable. The redundant copy is written only afterwards.
@@ -583,7 +597,7 @@ fn parse_file(disk: &dyn Disk, path: &Path) -> ParsedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::{Cut, SimulatedDisk, Survival};
+    use crate::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
     use crate::sync::Ordering;
     use crate::sys::{FaultyDisk, RealDisk};
 
@@ -621,9 +635,32 @@ mod tests {
             let text = StoredCheckpoint { checkpoint: new, owning_partition: None }.to_text(CheckpointFormat::Current);
             open_in_place(&disk, &path(&dir)).unwrap().write_at(text.as_bytes(), 0).unwrap();
 
-            new.sync_unconfirmed_limits(&disk, &dir).unwrap();
+            new.sync_unconfirmed_limits(&disk, &dir, false).unwrap();
             disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
             assert_eq!(std::fs::read_to_string(path(&after)).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn limits_whose_sync_has_failed_become_durable() {
+        let old = Checkpoint { log_start: 0, offset_gaps_allowed_below: 0, ..SAMPLE };
+        let raised = [Checkpoint { log_start: 3, ..old }, Checkpoint { offset_gaps_allowed_below: 17, ..old }];
+        for (new, was_closed) in raised.into_iter().flat_map(|new| [(new, false), (new, true)]) {
+            let (root, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+            let (dir, after) = (root.path().join("data"), root.path().join("after"));
+            std::fs::create_dir(&dir).unwrap();
+            old.store(&disk, &dir).unwrap();
+            disk.fail(Fault::of(OperationKind::Sync).after(1)); // the first sync is that of the copy
+            new.store_in_place(&disk, &dir).unwrap_err();
+            assert_eq!(Checkpoint::load(&disk, &dir).unwrap().0, Some(new), "the page cache has the new checkpoint");
+
+            new.sync_unconfirmed_limits(&disk, &dir, was_closed).unwrap();
+            disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
+            assert_eq!(
+                Checkpoint::load(&RealDisk::default(), &after).unwrap(),
+                (Some(new), None),
+                "closed: {was_closed}"
+            );
         }
     }
 
