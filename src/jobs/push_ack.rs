@@ -175,7 +175,7 @@ impl Drop for PushAck {
         let log = |error: &Error| tracing::warn!("a job was not pushed: {error}");
         match self.state.completion() {
             _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
-            PushState::Local(append) => _ = append.appended().inspect_err(log),
+            PushState::Local(append) => _ = append.appended().inspect_err(log).inspect_err(HandlerScope::note_error),
             PushState::Reply(reply) => reply.log_failure(log),
         }
     }

@@ -4,6 +4,7 @@
 //! thread. Later appends for the same topic are queued after it, until none is left. A caller that blocks on the acknowledgement,
 //! or drops it without having waited, completes the append itself. A detached record thus survives the process.
 
+use super::HandlerScope;
 use crate::cap::Cap;
 use crate::clock::Clock;
 use crate::collections::SortedMap;
@@ -69,7 +70,8 @@ impl DeferredAppends {
         let slot = Arc::new(AppendSlot { result: OnceLock::new(), is_set: OneShot::default() });
         let (sent, timer) = (Arc::clone(&slot), Arc::clone(&self.timer));
         offload.run(move || {
-            let result = timer.panics.catch("a deferred append", append);
+            // Any thread that finishes the queue can run this. The acknowledgement notes an error for the handler that has pushed.
+            let result = timer.panics.catch("a deferred append", || HandlerScope::without_notes(append));
             let _ = sent.result.set(result.unwrap_or_else(|| Err(Error::storage("the append panicked"))));
             sent.is_set.complete(());
         });
@@ -166,5 +168,48 @@ impl<T: Completion<Output = Result<U>>, U> Completion for DeferrableAppend<T> {
         if let Some(Ok(appended)) = self.try_appended() {
             appended.unregister(waiter);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SystemClock;
+    use crate::error::ErrorKind;
+    use crate::jobs::PushAck;
+
+    /// Returns deferred appends that only their callers run.
+    fn deferred_appends() -> DeferredAppends {
+        let (timer, clock) = (Arc::<Timer>::default(), Arc::new(SystemClock) as Arc<dyn Clock>);
+        timer.mark_thread_started();
+        DeferredAppends::new(&timer, &clock)
+    }
+
+    fn refuse<T>() -> Result<T> {
+        Err(Error::new(ErrorKind::StorageFull)).inspect_err(HandlerScope::note_error)
+    }
+
+    fn has_noted_refusal(handler: impl FnOnce()) -> bool {
+        let (mut scope, mut reason) = (HandlerScope::default(), String::new());
+        scope.enter(handler);
+        scope.add_refusal_to(&mut reason);
+        !reason.is_empty()
+    }
+
+    #[test]
+    fn handler_that_runs_the_append_of_another_thread_ignores_its_refusal() {
+        let appends = deferred_appends();
+        let foreign = appends.defer("t", refuse::<()>);
+        assert!(!has_noted_refusal(|| appends.finish("t")));
+        assert!(foreign.try_appended().unwrap().is_err());
+    }
+
+    #[test]
+    fn handler_notes_the_refusal_of_its_detached_push_whichever_thread_has_run_it() {
+        let appends = deferred_appends();
+        assert!(has_noted_refusal(|| PushAck::from_append(appends.defer("t", refuse)).detach()));
+        let ack = PushAck::from_append(appends.defer("t", refuse));
+        appends.finish("t");
+        assert!(has_noted_refusal(|| ack.detach()));
     }
 }

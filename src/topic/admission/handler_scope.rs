@@ -34,6 +34,12 @@ impl HandlerScope {
         call()
     }
 
+    /// Runs a write that another thread may have begun, so that its error does not count as that of this thread's handler.
+    pub(crate) fn without_notes<T>(write: impl FnOnce() -> T) -> T {
+        let _exit = ScopeExit { scope: &mut HandlerScope::default(), outer: CURRENT.get() };
+        write()
+    }
+
     /// Notes an error that the running handler is about to get, if there is such a handler.
     #[cold]
     pub(crate) fn note_error(error: &Error) {

@@ -78,8 +78,6 @@ allowances! {
     SharedDueTime,
     /// A job is dead with fewer failed runs than attempts, because a crash or a failed write has used some.
     DeathAfterInterruption,
-    /// A failure uses no attempt, because the handler's push has run another thread's deferred push, whose refusal counts as its own.
-    AttemptSparedByForeignRefusal,
     /// A job that was reported as ended is done, because its handler has overrun and succeeded.
     SuccessAfterTimeout,
     /// A job that was done is cancelled, because a `cancel` that has failed took effect.

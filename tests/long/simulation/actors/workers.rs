@@ -169,9 +169,6 @@ impl Actors<'_> {
             jobs.check_may_continue(execution.number, execution.start, is_signalled, is_async, asked);
         }
         let pushes = !is_stopped && !is_async && !is_settling && plan.sometimes(FollowUps, 2);
-        if pushes {
-            process.models().jobs.begin_follow_up(execution.number, execution.start);
-        }
         if let Some(refusal) = pushes.then(|| self.push_follow_up(runner)).flatten() {
             let is_taken = runner == Runner::Take;
             reach(if is_taken {

@@ -87,8 +87,6 @@ struct Run {
     /// The delay that the handler has chosen with its failure.
     retry_after: Option<Duration>,
     timeout: Duration,
-    /// Whether the handler has pushed a job.
-    has_pushed: bool,
     /// Whether its worker has waited for the acknowledgement of its end.
     is_acknowledged: bool,
     /// The delay that a later process must keep after this run.

@@ -106,7 +106,6 @@ impl Jobs {
             end: None,
             retry_after: None,
             timeout,
-            has_pushed: false,
             is_acknowledged: false,
             stored_delay: None,
             restarts: 0,
@@ -141,22 +140,9 @@ impl Jobs {
             "job#{number} starts after its last run"
         );
         let has_timed_out = |run: &Run| run.timeout - FREE_SLACK < run.duration(now);
-        let has_failed =
-            |run: &&Run| run.ending() == Some(Ending::Failed) || has_timed_out(run) && self.timeout_change.is_none();
-        let may_be_postponed = |run: &Run| run.has_pushed && has_reached_since("a full store refuses a job", run.start);
-        let (attempts, attempts_max) = (|| runs().filter(has_failed), self.max_attempts(job));
-        assert!(
-            attempts().count() < attempts_max
-                || Allowance::AttemptSparedByForeignRefusal
-                    .applies(attempts().filter(|run| !may_be_postponed(run)).count() < attempts_max),
-            "job#{number} starts although it has used all attempts"
-        );
-    }
-
-    /// Records that the handler which has begun at `start` pushes a job.
-    pub(crate) fn begin_follow_up(&mut self, number: usize, start: Moment) {
-        let run = self.jobs.get_mut(number).and_then(|job| job.runs.iter_mut().find(|run| run.start == start));
-        run.into_iter().for_each(|run| run.has_pushed = true);
+        let attempts = runs()
+            .filter(|run| run.ending() == Some(Ending::Failed) || has_timed_out(run) && self.timeout_change.is_none());
+        assert!(attempts.count() < self.max_attempts(job), "job#{number} starts although it has used all attempts");
     }
 
     /// Checks that no other version of a `replace` key should have run instead.
