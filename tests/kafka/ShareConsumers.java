@@ -13,6 +13,7 @@ import org.apache.kafka.common.serialization.*;
  *   ShareConsumers.java BOOTSTRAP fill COUNT              creates the topic, with the records 0, 1, ...
  *   ShareConsumers.java BOOTSTRAP take GROUP [OFFSET=accept|release|reject ...]
  *                 acquires the available records, prints OFFSET:DELIVERIES for each, and releases those not listed
+ *   ShareConsumers.java BOOTSTRAP drain GROUP COUNT       accepts COUNT records, and prints OFFSET:DELIVERIES for each
  *   ShareConsumers.java BOOTSTRAP stay GROUP RESET        waits for an assignment, then exits without leaving the group
  */
 public class ShareConsumers {
@@ -51,6 +52,22 @@ public class ShareConsumers {
         return records;
     }
 
+    /** The broker can spread the records over several polls, as it does with those that near the delivery limit. */
+    static void drain(String server, String group, int count) throws Exception {
+        var taken = new TreeMap<Long, String>();
+        try (var consumer = join(server, group, "earliest")) {
+            while (taken.size() < count) {
+                var records = poll(consumer);
+                if (records.isEmpty()) break;
+                for (var record : records) {
+                    taken.putIfAbsent(record.offset(), record.offset() + ":" + record.deliveryCount().get());
+                    consumer.acknowledge(record, AcknowledgeType.ACCEPT);
+                }
+            }
+        }
+        System.out.println(String.join(" ", taken.values()));
+    }
+
     static boolean hasPartition(Admin admin, String group) throws Exception {
         try {
             return admin.describeShareGroups(List.of(group)).all().get().get(group).members().stream()
@@ -75,6 +92,10 @@ public class ShareConsumers {
         String server = args[0];
         if (args[1].equals("fill")) {
             fill(server, Integer.parseInt(args[2]));
+            return;
+        }
+        if (args[1].equals("drain")) {
+            drain(server, args[2], Integer.parseInt(args[3]));
             return;
         }
         if (args[1].equals("stay")) stay(server, args[2], args[3]);

@@ -111,9 +111,9 @@ fn share_groups_migrate_from_kafka_to_thalweg_and_back() {
 
     run("broker.sh", &start).unwrap();
     let again: Vec<_> = [9].into_iter().chain(11..20).map(|offset| list([offset], counts[&offset] + 1)).collect();
-    assert_taken(|| consumers(&["take", "mail"]), &(again.join(" ") + " 20:1"));
-    assert_taken(|| consumers(&["take", "late", "20=accept"]), "20:2");
-    assert_taken(|| consumers(&["take", "crew"]), &list(0..21, 1)); // the deleted group starts over
+    assert_eq!(consumers(&["drain", "mail", "11"]).trim(), again.join(" ") + " 20:1");
+    assert_eq!(consumers(&["drain", "late", "1"]).trim(), "20:2");
+    assert_eq!(consumers(&["drain", "crew", "21"]).trim(), list(0..21, 1)); // the deleted group starts over
 }
 
 #[test]
