@@ -180,7 +180,8 @@ mod tests {
 
     /// Returns deferred appends that only their callers run.
     fn deferred_appends() -> DeferredAppends {
-        let (timer, clock) = (Arc::<Timer>::default(), Arc::new(SystemClock) as Arc<dyn Clock>);
+        let timer = Arc::<Timer>::default();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         timer.mark_thread_started();
         DeferredAppends::new(&timer, &clock)
     }
@@ -190,8 +191,9 @@ mod tests {
     }
 
     fn has_noted_refusal(handler: impl FnOnce()) -> bool {
-        let (mut scope, mut reason) = (HandlerScope::default(), String::new());
+        let mut scope = HandlerScope::default();
         scope.enter(handler);
+        let mut reason = String::new();
         scope.add_refusal_to(&mut reason);
         !reason.is_empty()
     }

@@ -646,8 +646,10 @@ mod tests {
         let old = Checkpoint { log_start: 0, offset_gaps_allowed_below: 0, ..SAMPLE };
         let raised = [Checkpoint { log_start: 3, ..old }, Checkpoint { offset_gaps_allowed_below: 17, ..old }];
         for (new, was_closed) in raised.into_iter().flat_map(|new| [(new, false), (new, true)]) {
-            let (root, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
-            let (dir, after) = (root.path().join("data"), root.path().join("after"));
+            let root = tempfile::tempdir().unwrap();
+            let disk = SimulatedDisk::new();
+            let dir = root.path().join("data");
+            let after = root.path().join("after");
             std::fs::create_dir(&dir).unwrap();
             old.store(&disk, &dir).unwrap();
             disk.fail(Fault::of(OperationKind::Sync).after(1)); // the first sync is that of the copy
