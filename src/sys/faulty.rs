@@ -34,6 +34,8 @@ pub(crate) struct Faults {
     /// Makes directory renames fail, as they do in a lower layer of overlayfs.
     pub(crate) dir_renames_unsupported: AtomicBool,
     pub(crate) next_file_len_error: Mutex<Option<io::ErrorKind>>,
+    /// Fails the next comparison of the page cache with the device.
+    pub(crate) next_comparison_error: Mutex<Option<io::ErrorKind>>,
     pub(crate) next_remove_error: Mutex<Option<io::ErrorKind>>,
     /// Number of directory syncs that succeed before one fails with `EMFILE`.
     pub(crate) dir_syncs_until_failure: Mutex<Option<usize>>,
@@ -261,6 +263,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn page_cache_matches_disk(&self, range: std::ops::Range<u64>) -> io::Result<bool> {
+        fire_fault(&self.faults.next_comparison_error)?;
         self.file.page_cache_matches_disk(range)
     }
 

@@ -54,8 +54,8 @@ use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskFile, OpenMode, SyncPoint, create_file, describe_unparsable_file, if_exists, is_shared_file_error,
-    open_in_place, read_head, write_atomically, write_redundant_copy,
+    Disk, DiskFile, DiskSpaceReserve, OpenMode, SyncPoint, create_file, describe_unparsable_file, if_exists,
+    is_shared_file_error, open_in_place, read_head, write_atomically, write_redundant_copy,
 };
 use crate::types::{FilePos, Offset};
 
@@ -144,6 +144,7 @@ impl Checkpoint {
         &self,
         disk: &dyn Disk,
         dir: &Path,
+        reserve: &DiskSpaceReserve,
         was_closed: bool,
     ) -> io::Result<()> {
         let limits = |it: &Checkpoint| (it.log_start, it.offset_gaps_allowed_below);
@@ -162,8 +163,10 @@ impl Checkpoint {
         // copy-on-write file system, and so is not done without evidence.
         let file = disk.open(&path(dir), OpenMode::Read)?;
         match file.page_cache_matches_disk(0..file.len()?) {
-            Ok(false) => self.store_in_place(disk, dir),
-            Ok(true) | Err(_) => Ok(()),
+            Ok(true) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+            // A failed write can also leave the sector unreadable.
+            Ok(false) | Err(_) => reserve.retry_io_releasing_space(|| self.store_in_place(disk, dir)),
         }
     }
 
@@ -635,7 +638,7 @@ mod tests {
             let text = StoredCheckpoint { checkpoint: new, owning_partition: None }.to_text(CheckpointFormat::Current);
             open_in_place(&disk, &path(&dir)).unwrap().write_at(text.as_bytes(), 0).unwrap();
 
-            new.sync_unconfirmed_limits(&disk, &dir, false).unwrap();
+            new.sync_unconfirmed_limits(&disk, &dir, &DiskSpaceReserve::default(), false).unwrap();
             disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
             assert_eq!(std::fs::read_to_string(path(&after)).unwrap(), text);
         }
@@ -656,13 +659,27 @@ mod tests {
             new.store_in_place(&disk, &dir).unwrap_err();
             assert_eq!(Checkpoint::load(&disk, &dir).unwrap().0, Some(new), "the page cache has the new checkpoint");
 
-            new.sync_unconfirmed_limits(&disk, &dir, was_closed).unwrap();
+            new.sync_unconfirmed_limits(&disk, &dir, &DiskSpaceReserve::default(), was_closed).unwrap();
             disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
             assert_eq!(
                 Checkpoint::load(&RealDisk::default(), &after).unwrap(),
                 (Some(new), None),
                 "closed: {was_closed}"
             );
+        }
+    }
+
+    #[test]
+    fn unconfirmed_limits_are_written_again_if_the_device_cannot_read_them() {
+        for (error, is_written) in [(io::ErrorKind::Unsupported, false), (io::ErrorKind::Other, true)] {
+            let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+            let new = Checkpoint { log_start: 3, ..SAMPLE };
+            new.store(&RealDisk::default(), dir.path()).unwrap();
+            std::fs::remove_file(dir.path().join(CHECKPOINT_COPY_FILE)).unwrap();
+
+            *disk.faults().next_comparison_error.lock() = Some(error);
+            new.sync_unconfirmed_limits(&disk, dir.path(), &DiskSpaceReserve::default(), true).unwrap();
+            assert_eq!(0 < disk.faults().write_count.load(Ordering::SeqCst), is_written, "{error}");
         }
     }
 

@@ -406,6 +406,36 @@ fn read_only_log_does_not_expose_records_whose_sync_failed_before_it_opened() {
 }
 
 #[test]
+fn log_start_whose_sync_failed_is_durable_once_an_open_has_used_it() {
+    use crate::log::LastShutdown;
+    use crate::log::flush::checkpoint::Checkpoint;
+    use crate::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
+
+    for last_shutdown in [LastShutdown::Close, LastShutdown::Crash] {
+        let (root, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let (dir, after) = (root.path().join("t-0"), root.path().join("after"));
+        std::fs::create_dir(&dir).unwrap();
+        let metadata = crate::sys::create_file(&disk, &dir.join(crate::entries::PARTITION_METADATA_FILE)).unwrap();
+        metadata.write_at(b"version: 0\ntopic_id: 8XvtwWhcQ4WbGEcuGqCYmA", 0).unwrap();
+        metadata.sync(SyncPoint::CheckpointInPlace).unwrap();
+        let context = log_context(Arc::new(disk.clone()), &dir, os().internal_segment_bytes(100));
+        let log = open(&context);
+        (0..3).for_each(|_| _ = append_at(&log, 5, b"x"));
+        log.close().unwrap();
+        drop(log);
+        let raised = Checkpoint { log_start: 2, ..Checkpoint::load(&disk, &dir).unwrap().0.unwrap() };
+        disk.fail(Fault::of(OperationKind::Sync).after(1)); // the first sync is that of the copy
+        raised.store_in_place(&disk, &dir).unwrap_err();
+
+        let log = Log::open(context, last_shutdown).unwrap().0;
+        assert_eq!(read_all(&log), [2]);
+        disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&dir, &after).unwrap();
+        let stored = Checkpoint::load(&RealDisk::default(), &after).unwrap().0.unwrap();
+        assert_eq!(stored.log_start, 2, "{last_shutdown:?}");
+    }
+}
+
+#[test]
 fn transient_refresh_error_leaves_read_only_log_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
