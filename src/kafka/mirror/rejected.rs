@@ -143,8 +143,9 @@ pub(super) fn append_dead_letter(
     engine.topics.admit(SpaceRequest::new(kind, size as u64), Patience::Free).map_err(Refusal::report)?;
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();
+    let end_offset = appended?.end_offset;
     engine.share_groups.check_letters_are_kept(&letters)?; // a queue with this name can be deleted
-    Ok(PendingWrite::with_durability(letters, appended?.end_offset, Durability::Fsync))
+    Ok(PendingWrite::with_durability(letters, end_offset, Durability::Fsync))
 }
 
 #[cfg(test)]
