@@ -110,7 +110,7 @@ use crate::topic::{TopicDescription, check_topic_name, describe_or_create};
 ///
 /// | event | result |
 /// |---|---|
-/// | a worker process crashes | Its jobs run again 3 to 4 s after its `session.timeout.ms`, which is 8 s unless you set that property. It takes 10 s more than the session if their partitions had moved, or after an outage. The [rules of a broker](crate::manual::engine#jobs-that-crash-the-process) decide whether they have used an attempt. A delivery is stored before its handler starts, so a kill in between also counts |
+/// | a worker process crashes | Its jobs run again 3 to 4 s after its `session.timeout.ms`, which is 8 s unless you set that property. It takes up to 10 s more than the session if their partitions had moved, or after an outage. The [rules of a broker](crate::manual::engine#jobs-that-crash-the-process) decide whether they have used an attempt. A delivery is stored before its handler starts, so a kill in between also counts |
 /// | a job keeps crashing its process | It becomes a dead letter by the same rules |
 /// | a process joins or leaves | Running jobs continue where they are, for as long as they take |
 /// | the cluster is unreachable or full, or the group is full | The workers wait, and log a warning when that begins and ends. Running jobs continue. `close` and `close_async` fail within 30 s and an acknowledgement within a minute, but an open handle still stores the outcome later. `status` fails, and `finished` keeps waiting. A process that alone is cut off for longer than its session counts as crashed |

@@ -86,7 +86,7 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         let results = [member.exchange(workers), member.write_checkpoint_if_due(), polled];
         let backoff = results.into_iter().filter_map(Result::err).map(|error| member.on_error(error)).max();
         let now = SystemClock.instant();
-        if let Some(backoff) = backoff.or_else(|| member.end_outage().err().map(|error| member.on_error(error))) {
+        if let Some(backoff) = backoff.or_else(|| member.follow_outage().err().map(|error| member.on_error(error))) {
             sleep(backoff);
             continue;
         }
@@ -123,6 +123,18 @@ impl Member<'_> {
         }
         self.pool.fail(error);
         PERMANENT_ERROR_BACKOFF
+    }
+
+    fn follow_outage(&mut self) -> Result<()> {
+        self.end_outage()?;
+        // After an outage, the group waits a whole session for this member's old id. Reports must age meanwhile. Otherwise a job
+        // whose claim has got no response would wait for the group, and then for the report that it is still running.
+        match &mut self.session {
+            Some(session) if self.outage.has_recently_ended(SystemClock.instant()) => {
+                session.probe_during_rebalance(&mut self.writer)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Asks whether an outage is over, because a turn without work makes no request.

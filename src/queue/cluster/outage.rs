@@ -72,4 +72,9 @@ impl OutageLog {
     pub(super) fn is_recent(&self, now: Instant) -> bool {
         self.current.is_some_and(Outage::is_long) || self.long_one_ended_at.is_some_and(|end| now < end + AFTERMATH)
     }
+
+    /// Like [`is_recent`](Self::is_recent), but only while the cluster responds to this member.
+    pub(super) fn has_recently_ended(&self, now: Instant) -> bool {
+        self.current.is_none() && self.is_recent(now)
+    }
 }

@@ -39,6 +39,8 @@ pub(super) struct Session {
     stored_settings: Option<String>,
     /// The partitions that are assigned, but whose progress has not been read yet.
     unloaded: Option<Vec<TopicPartition>>,
+    /// Whether the group has revoked the partitions, and has not assigned any since.
+    is_rebalancing: bool,
     has_other_members: bool,
     /// Whether jobs of the latest assignment run elsewhere.
     awaits_reports: bool,
@@ -91,6 +93,7 @@ impl Session {
             settings,
             stored_settings,
             unloaded: None,
+            is_rebalancing: false,
             has_other_members: false,
             awaits_reports: false,
             upgrade: None,
@@ -133,6 +136,7 @@ impl Session {
             match event {
                 GroupEvent::Assigned(names) => {
                     self.unloaded = Some(names);
+                    self.is_rebalancing = false;
                     self.topic_check.refresh()?;
                 }
                 GroupEvent::Revoked => return Ok(SessionEvent::Revoked),
@@ -166,6 +170,11 @@ impl Session {
         filled.and(reported)?;
         assignment.skip_trailing_markers(&mut self.reader, MARKER_CHECK_IDLE_TIME)?;
         self.upgrade.as_ref().map_or(Ok(()), Upgrade::check).map(|()| SessionEvent::None)
+    }
+
+    /// Lets the time of a rebalance count towards the age of the reports.
+    pub(super) fn probe_during_rebalance(&mut self, writer: &mut Writer) -> Result<()> {
+        if self.is_rebalancing { self.reader.probe(writer) } else { Ok(()) }
     }
 
     /// Writes the dead letters of the [losses](super::loss) in the assigned partitions. A letter that fails stops no job.
@@ -255,6 +264,7 @@ impl Session {
     pub(super) fn confirm_revocation(&mut self, assignment: Assignment) {
         assignment.close(&mut self.reader);
         self.unloaded = None;
+        self.is_rebalancing = true;
         self.group.confirm_revocation();
     }
 

@@ -276,7 +276,10 @@ impl Window {
             let Some(mark) = self.progress.mark_mut(offset) else { return false };
             let after = |time: Instant, timeout| time.max(readable.start) + timeout;
             let (stage, deadline) = match running_report(state, (self.id, offset), *mark) {
-                Some((stage, Some(read_at))) => (stage, after(read_at, REPORT_TIMEOUT)),
+                // An old report can be of an earlier claim, and the previous owner has not had to report on its own yet.
+                Some((stage, Some(read_at))) => {
+                    (stage, after(read_at, REPORT_TIMEOUT).max(after(self.opened_at, FIRST_REPORT_TIMEOUT)))
+                }
                 Some((stage, None)) => (stage, after(self.opened_at, self.grace)),
                 None if mark.stage == Stage::Elsewhere => (mark.stage, after(self.opened_at, REPORT_TIMEOUT)),
                 None => (mark.stage, after(self.opened_at, self.grace)),
@@ -360,6 +363,18 @@ mod tests {
         window.exempt(3, 0);
         window.apply_reports(&state, &(start..start + FIRST_REPORT_TIMEOUT));
         assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0w1:1:0 0e1 0a1 0w1:1:1 2w1");
+    }
+
+    #[test]
+    fn report_that_has_expired_before_a_takeover_leaves_time_for_a_first_report() {
+        let (mut state, start) = (QueueState::default(), SystemClock.instant());
+        state.apply(StateChange::Job((ID, 0), Some(Report::Running { crashes: 0, uses_attempt: true })), Some(start));
+        let takeover = start + 2 * REPORT_TIMEOUT;
+        let mut window = open("0 1 0a1", &state, takeover);
+        window.apply_reports(&state, &(start..takeover + FIRST_REPORT_TIMEOUT / 2));
+        assert_eq!(text(&window), "0 1 0a1");
+        window.apply_reports(&state, &(start..takeover + FIRST_REPORT_TIMEOUT));
+        assert_eq!(text(&window), "0 1 0w1:1:1");
     }
 
     #[test]
