@@ -8,7 +8,6 @@ use thalweg::scheduler::reach;
 use thalweg::{Consumer, Error, ErrorKind, Offset, OffsetAndMetadata, TopicPartition};
 
 use super::Actors;
-use super::producers::COMPACTION_TIME;
 use super::readers::read_to_end;
 use crate::allowances::Allowance;
 use crate::executor::block_on;
@@ -138,8 +137,8 @@ impl Actors<'_> {
     fn is_late_after_rebalance(&self, poller: &Poller, call: Span, timeout: Duration) -> bool {
         let time = call.end.free_since(call.start);
         let has_rebalanced = lock(&poller.assigned_at).is_some_and(|at| call.start <= at);
-        let has_evidence = has_rebalanced && self.has_store_limit() && time < timeout + COMPACTION_TIME;
-        timeout + LATENESS_MAX <= time && Allowance::LateAsyncPollAfterRebalance.applies(has_evidence)
+        let has_evidence = || has_rebalanced && self.may_have_waited_for_compaction(time - timeout);
+        timeout + LATENESS_MAX <= time && Allowance::LateAsyncPollAfterRebalance.applies(has_evidence())
     }
 
     /// Finds the batches from which a poll has returned the records of one partition, and those that follow them.

@@ -28,9 +28,6 @@ use crate::random::{below, one_in, pick};
 /// The longest time for which a failed batch keeps later ones waiting: the largest `retry.backoff.max.ms`, with its jitter.
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(1200);
 
-/// The free time for which a sender may compact a log before a full store refuses its record.
-pub(super) const COMPACTION_TIME: Duration = Duration::from_secs(1);
-
 /// The records of one thread whose callbacks have not run yet.
 type PendingCallbacks = Mutex<BTreeSet<(Place, usize)>>;
 
@@ -212,9 +209,9 @@ impl Actors<'_> {
         )?;
         let accepted_at = process.now();
         let (blocked, max_block) = (accepted_at.free_since(sent.at), plan.times.max_block);
-        let may_have_compacted = self.has_store_limit() && blocked < max_block + COMPACTION_TIME;
+        let may_have_compacted = || self.may_have_waited_for_compaction(blocked - max_block);
         assert!(
-            blocked < max_block + LATENESS_MAX || Allowance::LateSendAfterCompaction.applies(may_have_compacted),
+            blocked < max_block + LATENESS_MAX || Allowance::LateSendAfterCompaction.applies(may_have_compacted()),
             "record#{number} exceeds max.block.ms"
         );
         if let Err(error) = result {

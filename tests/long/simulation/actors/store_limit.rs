@@ -35,6 +35,9 @@ const ESTIMATE_ERROR_MAX: u64 = 50;
 const BOUND_CONSTANT: u64 = 2 << 20;
 const BOUND_CONSTANT_IF_LOWERED: u64 = 12 << 10;
 
+/// The free time for which a sender may compact a log before a full store refuses its record.
+const COMPACTION_TIME: Duration = Duration::from_secs(1);
+
 /// Returns whether `error` says that the store is full, and its numbers leave no room for a write of `bytes` bytes.
 pub(super) fn is_store_full(error: &Error, bytes: usize) -> bool {
     let lacks_room = matches!(error.kind(), ErrorKind::StoreFull { used, limit } if *limit < used + bytes as u64 + ESTIMATE_ERROR_MAX);
@@ -44,6 +47,11 @@ pub(super) fn is_store_full(error: &Error, bytes: usize) -> bool {
 impl Actors<'_> {
     pub(super) fn has_store_limit(&self) -> bool {
         self.store_limit().is_some()
+    }
+
+    /// Returns whether a call that has exceeded its timeout by `excess` may have waited for the compaction of a full store.
+    pub(super) fn may_have_waited_for_compaction(&self, excess: Duration) -> bool {
+        self.has_store_limit() && excess < COMPACTION_TIME && self.process.models().space.may_have_lacked_space()
     }
 
     fn store_limit(&self) -> Option<u64> {

@@ -118,6 +118,11 @@ impl Space {
         (self.may_have_been_full, self.may_have_lacked_space) = (true, true);
     }
 
+    /// Returns whether the store may have been full in this process.
+    pub(crate) fn may_have_lacked_space(&self) -> bool {
+        self.may_have_lacked_space
+    }
+
     pub(crate) fn count_write(&mut self, is_at_limit: bool) {
         self.write_counts = [self.write_counts[0] + 1, self.write_counts[1] + usize::from(is_at_limit)];
     }
