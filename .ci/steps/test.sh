@@ -13,7 +13,8 @@ tests() {
 # The suites of `cargo test-slow`, except the simulation.
 slow_tests() {
     local -a suites
-    local -x RUST_TEST_THREADS=$(((RUST_TEST_THREADS + 1) / 2)) # these seldom wait, and surplus threads evict each other's caches
+    # These seldom wait, and surplus threads evict each other's caches. With the long sizes, fewer would outlast all other rows.
+    [ -n "$long" ] || local -x RUST_TEST_THREADS=$(((RUST_TEST_THREADS + 1) / 2))
     mapfile -t suites < <(printf '%s\n' "${slow_suites[@]}" | grep -vx -- --test=simulation)
     run_tests cargo test "${shared[@]}" ${long:+--no-fail-fast} "${suites[@]}"
     # A sample of what the portable file layer does: reads without maps.
