@@ -500,7 +500,13 @@ impl PartitionCheck<'_> {
                     }
                     what.push_str("; records are missing, unless Apache Kafka has compacted this log");
                 }
-                (if may_be_power_cut { Severity::Warning } else { Severity::Error }, what)
+                // On Btrfs, a power cut can bring back a segment that an earlier recovery has deleted.
+                let checkpointed_end = self.checkpoint.and_then(|it| it.recovery_point_position_in(base));
+                let is_end_of_log = self.context.was_closed_cleanly && checkpointed_end == Some(scan.end());
+                (
+                    if may_be_power_cut || is_truncated && is_end_of_log { Severity::Warning } else { Severity::Error },
+                    what,
+                )
             }
             (None, _) => return Ok(SegmentTail::Intact),
         };

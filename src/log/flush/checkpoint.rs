@@ -106,7 +106,7 @@ impl Checkpoint {
     }
 
     /// Returns the position of the recovery point, if it is known and in the segment with this base offset.
-    pub(in crate::log) fn recovery_point_position_in(&self, base: Offset) -> Option<SegmentEnd> {
+    pub(crate) fn recovery_point_position_in(&self, base: Offset) -> Option<SegmentEnd> {
         self.recovery_point_position().filter(|_| self.active_segment_base_offset == base)
     }
 

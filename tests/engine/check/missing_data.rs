@@ -66,6 +66,26 @@ fn missing_or_emptied_segment_or_partition_is_an_error() {
 }
 
 #[test]
+fn deleted_segment_that_returns_beyond_the_end_of_a_closed_log_is_a_warning() {
+    let longer = store(CleanupPolicy::Delete);
+    let broker = longer.open();
+    send_each(&broker, [[7; 30]; 30]);
+    broker.close().unwrap();
+    let deleted = files(&longer, ".log").pop().unwrap();
+    for content in [Vec::new(), fs::read(&deleted).unwrap()] {
+        let store = store(CleanupPolicy::Delete);
+        fs::write(store.file("").join(deleted.file_name().unwrap()), content).unwrap();
+        let found = verify(store.dir.path()).unwrap();
+        assert_eq!(found.worst(), Some(Severity::Warning), "{found}");
+
+        let broker = store.open();
+        assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), 30);
+        broker.close().unwrap();
+        assert!(verify(store.dir.path()).unwrap().worst() < Some(Severity::Warning));
+    }
+}
+
+#[test]
 fn accepting_the_loss_of_a_compacted_segment_clears_the_error() {
     let store = store(CleanupPolicy::Compact);
     fs::remove_file(&files(&store, ".log")[1]).unwrap();
