@@ -11,7 +11,7 @@ use super::faults::Need;
 use super::register::Register;
 use super::{Environment, Restart};
 use crate::allowances::Allowance;
-use crate::history::Moment;
+use crate::history::{LATENESS_MAX, Moment};
 use crate::plan::Feature;
 
 #[derive(Clone)]
@@ -38,7 +38,7 @@ struct Member {
     poll_overrun: Duration,
     /// The start of the poll in which it last got an assignment, or `None` while it joins.
     assigned: Option<Moment>,
-    /// Whether a partition was free at that assignment, and the member has not polled since all have had an owner again.
+    /// Whether a partition was free at that assignment, and the member's own response in the next round may still be on its way.
     may_be_in_second_round: bool,
     /// Whether it may have missed its heartbeats or its poll interval since then.
     was_late: bool,
@@ -93,7 +93,9 @@ impl Group {
         let has_free_partition = self.has_free_partition();
         let member = self.members.get_mut(&member).unwrap();
         member.poll.1 = Some(now);
-        member.may_be_in_second_round &= has_free_partition || member.poll.0 < self.last_assignment;
+        // The members get their responses one after another.
+        let may_await_response = member.poll.0.free_since(self.last_assignment) < LATENESS_MAX;
+        member.may_be_in_second_round &= has_free_partition || may_await_response;
         let was_rebalancing = Some(member.poll.0) < member.assigned;
         let attentive_time = if was_rebalancing { Duration::ZERO } else { timeout };
         member.poll_overrun = (now.time - member.poll.0.time).saturating_sub(attentive_time);
