@@ -96,15 +96,19 @@ fn interval_mode_syncs_after_flush_interval_or_flush_messages() {
 }
 
 #[test]
+#[cfg(feature = "lz4")]
 fn record_that_is_refused_just_after_a_roll_does_not_delay_the_next_sync() {
     in_virtual_time(|| {
         let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
-        let broker = disk.open_broker(&dir.path().join("data"), BrokerConfig::new()).unwrap();
+        let broker = disk.open_broker_with_threads(&dir.path().join("data"), BrokerConfig::new()).unwrap();
         let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_secs(3600));
         broker.create_topic("t", 1, config.flush_messages(1).internal_segment_bytes(1024)).unwrap();
-        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        // Only the log can refuse a compressed record for its size.
+        let producer = broker.producer(ProducerConfig::new().compression_type(thalweg::Compression::Lz4)).unwrap();
         let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-        let send = |len: usize| producer.send(ProducerRecord::new("t", &vec![0; len])).and_then(|ack| ack.wait());
+        let mut random = crate::support::Random(1);
+        let noise = Vec::from_iter((0..2000).map(|_| random.next() as u8));
+        let send = |len: usize| producer.send(ProducerRecord::new("t", &noise[..len])).and_then(|ack| ack.wait());
         // The sync of a rolled segment takes so long that the refusal finds it unsealed.
         before_each_operation(&disk, |attempt| {
             if attempt.kind == OperationKind::Sync {
@@ -112,7 +116,9 @@ fn record_that_is_refused_just_after_a_roll_does_not_delay_the_next_sync() {
             }
         });
 
-        send(600).and_then(|_| send(600)).unwrap();
+        send(600).unwrap();
+        thread::sleep(Duration::from_millis(20));
+        send(600).unwrap(); // rolls the segment
         thread::sleep(Duration::from_micros(500));
         assert!(matches!(send(2000).unwrap_err().kind(), ErrorKind::RecordTooLarge { .. }));
         thread::sleep(Duration::from_millis(20));
