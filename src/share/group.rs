@@ -309,6 +309,7 @@ impl ShareGroup {
             return Ok(Vec::new());
         }
         let (_adopting, share_partitions, rules) = (self.rules_lock.write(), self.share_partitions(), Arc::new(rules));
+        share_partitions.iter().try_for_each(|share| share.check_queue_is_readable())?;
         share_partitions.iter().try_for_each(|share| share.load_keys_of_unfinished_records(&rules))?;
         share_partitions.iter().try_for_each(|share| share.load_delivery_limits())?;
         self.rules.store(Some(Arc::clone(&rules)));

@@ -45,7 +45,7 @@ const REVIEWED: &[(&str, usize, &str)] = &[
     ("share/dead_letters/topic.rs", 1, "every open repeats the upgrade"),
     ("share/group.rs", 1, "an unreadable queue delivers nothing"),
     ("share/groups.rs", 1, "the state of other topics is preserved"),
-    ("share/queue/controls.rs", 2, "an unreadable queue delivers nothing"),
+    ("share/queue/controls.rs", 2, "`check_queue_is_readable` stops the priorities of an unreadable queue"),
     ("share/retention.rs", 5, "an error keeps all records"),
     ("transaction/acknowledged.rs", 2, "the commit fails, and the next open checks again"),
     ("transaction/record_ends.rs", 2, "the partition stays listed until it has its marker"),

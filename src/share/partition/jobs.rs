@@ -8,7 +8,7 @@ use crate::cap::Cap;
 use crate::error::Result;
 use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
-use crate::share::queue::{JobLocation, QueueControls, QueueEvent, RecordEnd};
+use crate::share::queue::{JobLocation, Priority, QueueControls, QueueEvent, RecordEnd};
 use crate::share::state::record::Update;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, count_rare_path};
@@ -398,7 +398,18 @@ impl SharePartition {
 
     /// Fails if this share-partition belongs to a queue whose stored job state could not be loaded.
     pub(in crate::share) fn check_job_state_is_loaded(&self) -> Result<()> {
+        self.check_queue_is_readable()?;
         self.queue.as_ref().map_or(Ok(()), |queue| queue.controls.check_available())
+    }
+
+    /// Fails if this is a priority of a queue whose own topic is unreadable. It then has no link to the jobs layer, so its jobs would
+    /// end without an outcome, and their dead letters would lack their ids.
+    pub(in crate::share) fn check_queue_is_readable(&self) -> Result<()> {
+        let (queue, _) = Priority::split_topic(self.partition.name().topic());
+        if self.queue.is_none() && queue == &*self.group.name {
+            self.group.context.topics.find(queue)?;
+        }
+        Ok(())
     }
 
     /// Lets the jobs layer withdraw cancelled jobs again, after this share-partition was created or reset. The caller

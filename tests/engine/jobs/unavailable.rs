@@ -350,6 +350,43 @@ fn queue_whose_files_are_all_away_keeps_its_cancellations() {
 }
 
 #[test]
+fn dead_letter_of_a_priority_job_waits_while_its_queue_is_unreadable() {
+    let w = World::new();
+    let id = w.q.job("urgent").priority(Priority::High).push().wait().unwrap().id;
+    w.take().reject("invalid").wait().unwrap();
+    let dir = Directory(w.stop(Restart::Kill).1);
+    dir.without("q.topic", || {
+        dir.with_broker(MINUTE, |broker, _| {
+            assert_fails_with(broker.queue_with("q", QueueConfig::new()), "q.topic");
+            Background::of(broker).run_due();
+        });
+    });
+    dir.with_broker(HOUR, |broker, _| {
+        let queue = broker.queue("q").unwrap();
+        assert!(run_all(&queue).is_empty());
+        Background::of(broker).run_due();
+        let letters = broker.dead_letters("q").unwrap();
+        assert_eq!(Vec::from_iter(letters.iter().map(|letter| letter.job_id())), [Some(id)]);
+        assert_eq!(queue.status(id).unwrap().name(), "dead");
+    });
+}
+
+#[test]
+fn priority_of_an_unreadable_queue_cannot_be_reset() {
+    let w = World::new();
+    w.q.job("urgent").priority(Priority::High).push().wait().unwrap();
+    w.take().postpone(Duration::ZERO).wait().unwrap();
+    let dir = Directory::of(w);
+    dir.without("q.topic", || {
+        dir.with_broker(MINUTE, |broker, _| {
+            let high = [TopicPartition::new("__priority-high.q", 0)];
+            assert_fails_with(broker.reset_share_group_offsets("q", &high, admin::OffsetReset::Latest), "q.topic");
+        });
+    });
+    dir.with_queue(HOUR, |q| assert_eq!(run_all(q), ["urgent"]));
+}
+
+#[test]
 fn delayed_job_that_is_newer_than_a_backup_is_unknown_in_it() {
     let (w, backup) = (World::new(), Directory(tempfile::tempdir().unwrap()));
     let push = || w.q.job("job").delay(MINUTE).push().wait().unwrap().id;
