@@ -146,7 +146,7 @@ impl Storm {
     }
 
     /// Runs offset expiry in the broker and in the model. An offset that was committed after the last member left ages
-    /// from its commit.
+    /// from its commit. One that a consumer still reads does not expire, and can be renewed (D44).
     pub(crate) fn expire_offsets(&mut self) -> CheckResult {
         let now = self.now();
         for (group, name) in GROUPS.iter().enumerate() {
@@ -155,7 +155,13 @@ impl Storm {
             let in_use: Vec<_> = members.flat_map(|member| &member.assignment).map(topic_of).collect();
             let state = group_now.map_or(GroupState::Empty, |group| group.listing.state);
             for ((_, partition), commits) in self.commits.iter_mut().filter(|((other, _), _)| *other == group) {
+                let is_reading = |it: &StormConsumer| it.group == group && it.consumer.assignment().contains(partition);
+                let is_read = self.members.iter().flatten().any(is_reading);
+                if is_read {
+                    commits.last_commit.extend_to(now);
+                }
                 let is_expired = match state {
+                    _ if is_read => Some(false),
                     GroupState::Empty => commits.last_commit.is_expired(self.had_members[group].1, now),
                     // A member may subscribe to the topic without owning any of its partitions.
                     GroupState::Stable | GroupState::Assigning | GroupState::Reconciling

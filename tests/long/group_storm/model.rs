@@ -172,6 +172,11 @@ impl TimeRange {
         TimeRange { earliest: 0, latest: now }
     }
 
+    /// Notes that the event may have happened again at `now`.
+    pub(crate) fn extend_to(&mut self, now: Timestamp) {
+        self.latest = now;
+    }
+
     /// Returns whether both events are older than [`RETENTION`], or `None` if the intervals leave that open.
     pub(crate) fn is_expired(self, other: TimeRange, now: Timestamp) -> Option<bool> {
         let since = now - RETENTION.as_millis() as Timestamp;

@@ -126,3 +126,10 @@ fn commit_that_names_a_deleted_topic_may_commit_the_other() {
     let assigned = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Assign(0, 2), StormStep::Poll(0)];
     run(&[&assigned[..], &[StormStep::DeleteTopic(0), StormStep::Converge]].concat()).unwrap();
 }
+
+#[test]
+fn offset_of_an_assigned_partition_outlasts_its_retention() {
+    let assigned = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Converge, StormStep::Assign(0, 2)];
+    let expiry = [StormStep::AdvanceTime(31), StormStep::AdvanceTime(31), StormStep::Expire];
+    run(&[&assigned[..], &expiry, &[StormStep::Close(0)], &expiry].concat()).unwrap();
+}
