@@ -5,8 +5,6 @@
 #![cfg(target_os = "linux")]
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::channel;
-use std::time::Duration;
 
 use thalweg::{
     Broker, BrokerConfig, FetchOptions, IsolationLevel, Offset, Partition, ReadMode, ReadOnlyBroker, TopicPartition,
@@ -141,54 +139,46 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
 fn mmap_and_pread_modes_read_corrupt_kafka_logs_identically() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = search_size(2, 15);
-    let (done, is_done) = channel();
-    std::thread::spawn(move || {
-        let mut rng = Random(seed * 7919 + 999);
-        for round in 0..rounds {
-            let dir = copy();
-            for topic in TOPICS {
-                let logs = logs(&dir.path().join(topic));
-                for _ in 0..rng.below(3) {
-                    mutate_batch(&logs[rng.below(logs.len())], &mut rng);
-                }
-                if rng.below(8) == 0 {
-                    let log = &logs[rng.below(logs.len())];
-                    std::fs::remove_file(log).unwrap();
-                }
+    let mut rng = Random(seed * 7919 + 999);
+    for round in 0..rounds {
+        let dir = copy();
+        for topic in TOPICS {
+            let logs = logs(&dir.path().join(topic));
+            for _ in 0..rng.below(3) {
+                mutate_batch(&logs[rng.below(logs.len())], &mut rng);
             }
-            let mut of_modes = Vec::new();
-            for mode in [ReadMode::Mmap, ReadMode::Pread] {
-                let what = format!("seed {seed} round {round} {mode}");
-                let config = || BrokerConfig::new().read_mode(mode);
-                let broker = match Broker::open_with(dir.path(), config()) {
-                    Ok(broker) => broker,
-                    Err(_) => continue,
-                };
-                let mut all = Vec::new();
-                for topic in TOPICS {
-                    let Ok(partition) = broker.partition(&TopicPartition::new(&topic[..topic.len() - 2], 0)) else {
-                        continue;
-                    };
-                    let own = read_in_every_mode(&partition, &format!("{what} {topic}"));
-                    if let Ok(reader) = ReadOnlyBroker::open_with(dir.path(), config())
-                        && let Ok(partition) = reader.partition(partition.name())
-                    {
-                        read_in_every_mode(&partition, &format!("{what} {topic} read only"));
-                    }
-                    all.push(own);
-                }
-                of_modes.push(all);
-                broker.close().unwrap();
-            }
-            if let [one, other] = &of_modes[..] {
-                assert_eq!(one, other, "seed {seed} round {round}");
+            if rng.below(8) == 0 {
+                let log = &logs[rng.below(logs.len())];
+                std::fs::remove_file(log).unwrap();
             }
         }
-        done.send(()).unwrap();
-    });
-    match is_done.recv_timeout(Duration::from_secs(200)) {
-        Ok(()) => {}
-        Err(error) => panic!("{error}: the reader thread hung or panicked"),
+        let mut of_modes = Vec::new();
+        for mode in [ReadMode::Mmap, ReadMode::Pread] {
+            let what = format!("seed {seed} round {round} {mode}");
+            let config = || BrokerConfig::new().read_mode(mode);
+            let broker = match Broker::open_with(dir.path(), config()) {
+                Ok(broker) => broker,
+                Err(_) => continue,
+            };
+            let mut all = Vec::new();
+            for topic in TOPICS {
+                let Ok(partition) = broker.partition(&TopicPartition::new(&topic[..topic.len() - 2], 0)) else {
+                    continue;
+                };
+                let own = read_in_every_mode(&partition, &format!("{what} {topic}"));
+                if let Ok(reader) = ReadOnlyBroker::open_with(dir.path(), config())
+                    && let Ok(partition) = reader.partition(partition.name())
+                {
+                    read_in_every_mode(&partition, &format!("{what} {topic} read only"));
+                }
+                all.push(own);
+            }
+            of_modes.push(all);
+            broker.close().unwrap();
+        }
+        if let [one, other] = &of_modes[..] {
+            assert_eq!(one, other, "seed {seed} round {round}");
+        }
     }
 }
 
