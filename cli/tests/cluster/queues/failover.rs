@@ -154,7 +154,11 @@ fn check_failover(resume_time_max: Duration, properties: &[(&str, &str)], fail: 
         }));
         load.is_stopped.store(true, Ordering::Relaxed);
         sender.join().unwrap();
-        load.catch_up();
+        let count = *load.sent.lock().unwrap();
+        wait_until("the last jobs", || load.done.lock().unwrap().len() == count);
+        // The mirror's counter omits a transaction whose commit got no response, and no later record makes up for that now.
+        let on_cluster = |partition| brokers[0].records("events", partition).len();
+        wait_until("the last records", || count <= (0..PARTITIONS).map(on_cluster).sum());
         delays
     });
     assert!(delays.iter().all(|delay| *delay < resume_time_max), "{delays:?}");

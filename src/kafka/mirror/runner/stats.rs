@@ -39,6 +39,9 @@ pub struct MirrorStats {
 
 impl MirrorStats {
     /// Returns the number of records that this [`Mirror`](super::Mirror) has replicated, in either direction.
+    ///
+    /// It omits the records of a transaction that the cluster has committed without its response arriving. To wait for the mirror,
+    /// use [`backlog`](MirrorStats::backlog).
     pub fn records_mirrored(&self) -> u64 {
         self.handed_over
     }
