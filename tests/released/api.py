@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the files of a release's api/, except mod.rs, from its rustdoc JSON (format 57).
+"""Writes the files of a release's api/, except mod.rs, from its rustdoc JSON (format 61).
 
 In a checkout of the release:
 

@@ -16,6 +16,7 @@ mod commit_3a0e6625;
 mod commit_3c85d3d;
 mod commit_58814e4d;
 mod commit_a97eaebf;
+mod commit_b18ebf37;
 mod commit_b1bcdb67;
 mod commit_e2b94075;
 mod data;

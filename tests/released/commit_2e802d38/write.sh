@@ -4,7 +4,7 @@
 #   write.sh [OUT_DIR]
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-commit=2e802d38
+commit=${commit:-2e802d38} # later releases that run the same programs set it
 commit=$commit "$here/../commit_b1bcdb67/write.sh" "$@"
 
 write_fixtures() {

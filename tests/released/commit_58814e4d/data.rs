@@ -35,6 +35,7 @@ fn all() -> impl Iterator<Item = Opened> {
         .chain(crate::commit_3a0e6625::data::all())
         .chain(crate::commit_a97eaebf::data::all())
         .chain(crate::commit_2e802d38::data::all())
+        .chain(crate::commit_b18ebf37::data::all())
 }
 
 /// Checks the statuses in the queue `states` that do not depend on the time.
