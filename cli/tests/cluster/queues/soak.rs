@@ -73,8 +73,9 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                 }
                 // No queue can tell a job that is killed in each of its attempts from one that crashes its process.
                 wait_until("the end of last attempts", || {
-                    let done = BTreeSet::from_iter(workers[0].jobs("done ").into_iter().map(|(job, _)| job));
-                    workers[0].jobs("last ").iter().all(|(job, _)| done.contains(job))
+                    // An earlier attempt can have ended just before a kill, which then lost its outcome.
+                    let done = BTreeSet::from_iter(workers[0].jobs("done "));
+                    workers[0].jobs("last ").iter().all(|attempt| done.contains(attempt))
                 });
                 for victim in (round * 5..).take(KILLS_PER_ROUND) {
                     workers[victim % PROCESSES] = start();
