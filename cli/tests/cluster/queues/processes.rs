@@ -288,8 +288,8 @@ fn worker_process() {
             "soak" => ("done", if number.is_multiple_of(1000) { 2000 } else { 50 }),
             _ => ("done", 0),
         };
-        if behaviour == "soak" && number != POISON && 5 <= job.delivery_count() {
-            note("last", number, job.delivery_count());
+        if behaviour == "soak" && number != POISON && 4 <= job.delivery_count() {
+            note("late", number, job.delivery_count());
         }
         std::thread::sleep(Duration::from_millis(millis));
         if behaviour == "together" && event == "crashes" {

@@ -25,6 +25,11 @@ const ROUNDS: usize = 50;
 const KILLS_PER_ROUND: usize = 4;
 const BROKER_KILLS: usize = 10;
 
+/// Returns the number and the attempt of each healthy job that has started its last attempt.
+fn last_attempts(worker: &Worker) -> Vec<(usize, i16)> {
+    Vec::from_iter(worker.jobs("late ").into_iter().filter(|(_, attempt)| 5 <= *attempt))
+}
+
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn no_job_is_lost_and_no_healthy_one_dies() {
@@ -49,10 +54,12 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
             job if number % 10 == 3 => job.delay(Duration::from_millis(number as u64 % 20_000)).push(),
             job => job.push(),
         };
-        assert!(
-            Vec::from_iter((first..first + count).map(job)).into_iter().all(|push| !push.wait().unwrap().is_duplicate)
-        );
+        let pushes = Vec::from_iter((first..first + count).map(job));
+        let pushed = Vec::from_iter(pushes.into_iter().map(|push| push.wait().unwrap()));
+        assert!(pushed.iter().all(|job| !job.is_duplicate));
+        pushed.into_iter().map(|job| job.id)
     };
+    let (mut ids, mut finished, mut before_last_kills) = (Vec::new(), BTreeSet::new(), Vec::new());
     for (outage, broker) in (0..BROKER_KILLS).zip(brokers.iter().cycle()) {
         std::thread::scope(|scope| {
             for round in (outage * ROUNDS / BROKER_KILLS..).take(ROUNDS / BROKER_KILLS) {
@@ -61,7 +68,7 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                 }
                 // The kills come when half of the round's jobs are done, and the others are running.
                 let goal = (round * JOBS / ROUNDS).max(workers[0].jobs("done ").len()) + JOBS / ROUNDS / 2;
-                push(round * JOBS / ROUNDS, JOBS / ROUNDS);
+                ids.extend(push(round * JOBS / ROUNDS, JOBS / ROUNDS));
                 let deadline = Instant::now() + Duration::from_secs(300);
                 while workers[0].jobs("done ").len() < goal {
                     assert!(Instant::now() < deadline, "the workers are stuck in round {round}");
@@ -71,15 +78,21 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                     broker.kill();
                     scope.spawn(|| assert!(broker.start_process()));
                 }
-                // No queue can tell a job that is killed in each of its attempts from one that crashes its process.
-                wait_until("the end of last attempts", || {
-                    // An earlier attempt can have ended just before a kill, which then lost its outcome.
-                    let done = BTreeSet::from_iter(workers[0].jobs("done "));
-                    workers[0].jobs("last ").iter().all(|attempt| done.contains(attempt))
+                // No queue can tell a job that is killed in each of its attempts from one that crashes its process. A last
+                // attempt can start at any moment after the one before it was killed, and is safe only when its outcome is stored.
+                wait_until("the outcomes of last attempts", || {
+                    let mut at_risk = before_last_kills.iter().copied().chain(last_attempts(&workers[0]));
+                    let Some((job, _)) = at_risk.find(|(job, _)| !finished.contains(job)) else { return true };
+                    if queue.status(ids[job]).is_ok_and(|status| status.is_finished()) {
+                        finished.insert(job);
+                    }
+                    supervise(&mut workers);
+                    false
                 });
                 for victim in (round * 5..).take(KILLS_PER_ROUND) {
                     workers[victim % PROCESSES] = start();
                 }
+                before_last_kills = workers[0].jobs("late ");
                 println!("round {round} after {:.0?}", began.elapsed());
             }
         });
@@ -95,7 +108,7 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
         "{JOBS} jobs are done, with {duplicates} duplicates, {crashes} crashes by one job and {} dead letters",
         dead.len()
     );
-    println!("{} healthy jobs reached their last attempt", workers[0].jobs("last ").len());
+    println!("{} healthy jobs reached their last attempt", last_attempts(&workers[0]).len());
     assert_eq!(BTreeSet::from_iter(dead), BTreeSet::from([POISON.to_string().into_bytes()]));
     brokers.iter().for_each(Kafka::kill); // the last broker cannot stop cleanly without a quorum
 }
