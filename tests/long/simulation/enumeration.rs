@@ -36,6 +36,17 @@ const DISCOVERY_SEEDS_MAX: u64 = 400;
 /// The most runs in which an omitted sync must cause a failure.
 const CONTROL_RUNS_MAX: usize = 200;
 
+/// The runs that have last noticed the omission of these syncs. A control begins there, and only takes longer if its run is outdated.
+const LATE_CONTROL_RUNS: &[(SyncPoint, usize)] = &[
+    (SyncPoint::CheckpointInPlace, 57),
+    (SyncPoint::FollowedSegment, 49),
+    (SyncPoint::PartitionName, 67),
+    (SyncPoint::RecoveredCopy, 146),
+    (SyncPoint::RecoveredSegment, 21),
+    (SyncPoint::ReplayedSegmentName, 9),
+    (SyncPoint::SegmentName, 18),
+];
+
 /// The syncs whose omission the simulation does not notice, by the file of the test that omits them instead. Most protect against
 /// what no history does, such as a later import, a reboot or corruption. Others are repeated by a sync that usually follows at once.
 const FOCUSED_CONTROLS: &[(&str, &[SyncPoint])] = {
@@ -156,11 +167,12 @@ fn interrupted_syncs_keep_all_promises() {
     variables.assert_no_failures();
 }
 
-/// Returns the first failure of the histories that reach `point`, if they omit that sync.
+/// Returns the number of a run and its failure, from the histories that reach `point`, if they omit that sync.
 fn find_failure_without(point: SyncPoint) -> Option<(usize, String)> {
     let known = histories().iter().filter(|(site, _)| site.sync_point() == Some(point)).flat_map(|(_, seeds)| seeds);
     let known = Vec::from_iter(known.map(|(seed, _)| *seed));
-    (0..CONTROL_RUNS_MAX).find_map(|number| {
+    let first = LATE_CONTROL_RUNS.iter().find(|(late, _)| *late == point).map_or(0, |(_, run)| run - 1);
+    (first..CONTROL_RUNS_MAX).chain(0..first).find_map(|number| {
         // After the known seeds come others with the same focus.
         let seed = known[number % known.len()] + (number / known.len() * FOCUSES.len()) as u64 * DISCOVERY_SEEDS_MAX;
         let failure = run(Scenario { omitted_sync: Some(point), ..scenario(seed) }).outcome.failure?;
