@@ -29,15 +29,15 @@ documentation() {
     cargo doc --locked --no-deps --package thalweg
 }
 
-# Type-checks what `cargo test` compiles without arguments, and the library without any feature. Long: more selections, so that
-# of any two features there is one that has the first and not the second.
+# Type-checks the library without any feature, and what `cargo test` compiles without arguments. Long: more selections in place of
+# the latter, so that of any two features there is one that has the first and not the second.
 features() {
     local name
     local -a selections=() alone=()
     local -i first=0 second=1
     diff <(features_in_tests) <(features_in_tests --package thalweg) ||
         { echo "cargo test -p thalweg needs the features that cargo test has; add them to the dev-dependency thalweg"; return 1; }
-    nice -n $niceness cargo check --locked --tests --examples
+    [ -n "$long" ] || nice -n $niceness cargo check --locked --tests --examples # the step `default_features` compiles them
     for name in ${long:+${features//,/ }}; do # each is in two selections, and no other one in the same two
         case $name in kafka | s3 | server | zstd) has_c_compiler || continue ;; esac
         case $name in kafka | s3 | server) alone+=("$name") && continue ;; esac

@@ -1,22 +1,33 @@
 # shellcheck shell=bash
 # The steps of a long run, most of which need a build of their own, and those of a release.
 
-# Long. The library's whole suite again, with what Windows has: files by their paths, and no maps. The searches have the gate's sizes,
+# Long. The library's suite again, with what Windows has: files by their paths, and no maps. The searches have the gate's sizes,
 # or run their samples if the step is asked for without THALWEG_LONG. Other steps run the soak tests and the long sizes.
 portable() {
-    local -x CARGO_TARGET_DIR=$target_dir/portable RUSTFLAGS="--cfg thalweg_portable" THALWEG_FULL=$long THALWEG_LONG=''
+    local -x CARGO_TARGET_DIR=$target_dir/portable RUSTC_WORKSPACE_WRAPPER=$root/.ci/portable THALWEG_FULL=$long THALWEG_LONG=''
+    copy_dependencies
     cargo build "${shared[@]}" --profile test --example quickstart --example graceful_shutdown # tests start them
-    # `server` runs in the step `tests`. `loom` does not use the file layer.
+    # `server` runs in the step `tests`. `loom` and `repository` do not use the file layer.
     local suites
-    suites=$(targets test thalweg thalweg-long-tests | grep -vxE -- '--test=(server|loom)')
+    suites=$(targets test thalweg thalweg-long-tests | grep -vxE -- '--test=(server|loom|repository|simulation)')
     # shellcheck disable=SC2086 # a list of arguments
-    run_tests cargo test "${shared[@]}" --no-fail-fast --lib $suites
+    THALWEG_KAFKA_CACHE=$scratch run_tests cargo test "${shared[@]}" --no-fail-fast --lib $suites
+    grep -q 'this platform has no maps' "$scratch/tests" || { echo "these tests have run on the native file layer"; return 1; }
     run_tests cargo test "${shared[@]}" --doc
+    simulation
+    kafka_reads_example # in place of the comparisons that need Kafka's jars, which the empty cache has turned off
 }
 
-# Long. The README's commands as a user runs them: with the default features, no optimisation, and samples of the searches.
+# Copies the compiled dependencies of the step `build`. A build in its directory would keep the other rows waiting for cargo's lock.
+copy_dependencies() {
+    [ -d "$target_dir/debug/build" ] || return 0
+    mkdir -p "$CARGO_TARGET_DIR/debug/build"
+    find "$target_dir/debug/build" -mindepth 1 -maxdepth 1 ! -name 'thalweg*' -exec cp -Rpu {} "$CARGO_TARGET_DIR/debug/build" \;
+}
+
+# Long. The README's commands as a user runs them: with the default features, no optimisation, samples of the searches, and no Kafka.
 default_features() {
-    local -x CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' THALWEG_FULL='' THALWEG_LONG=''
+    local -x CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' THALWEG_FULL='' THALWEG_LONG='' THALWEG_KAFKA_CACHE=$scratch
     (cd "$scratch" && cargo run -p thalweg-quickstart --example quickstart --manifest-path "$root/Cargo.toml")
     run_tests cargo test
     cargo test-slow --no-run
@@ -33,19 +44,20 @@ peers() {
     CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' run_tests cargo test --locked --package thalweg-peers
 }
 
-# Long. The simulation, or the focused test that a fault names, must find each planted fault.
+# Long. The simulation, or the focused test that a fault names, must find each planted fault. Both use one optimised library, and the
+# dependencies of `default_features`. Cargo keeps the two libraries apart, because their compiler wrappers differ.
 controls() {
     has_python || return 0
-    RUSTC_WORKSPACE_WRAPPER='' python3 tests/long/simulation/controls
+    python3 tests/long/simulation/controls --profile=test --target-dir="$target_dir/default"
 }
 
-# Long. The same for the build that applications have.
+# Long. The instruction counts of the build that applications have.
 release_instructions() {
     has_valgrind || return 0
-    RUSTC_WORKSPACE_WRAPPER='' nice -n 19 cargo bench --locked --package thalweg-instructions
+    RUSTC_WORKSPACE_WRAPPER='' cargo bench --locked --package thalweg-instructions
 }
 
-# Long. The library is type-checked for macOS and Windows, and with THALWEG_LONG also its tests and examples, and macOS on Intel.
+# Long. The library is type-checked for macOS and Windows. THALWEG_LONG adds its tests and examples, and macOS on Intel.
 systems() {
     RUSTC_WORKSPACE_WRAPPER='' nice -n 19 .ci/systems
 }

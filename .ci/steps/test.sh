@@ -66,9 +66,13 @@ crates_of() { # PACKAGE EDGES: prints the crates that it builds, with their feat
 
 # Apache Kafka reads the files that the README's example has written.
 kafka() {
-    local status=0
     build_programs
-    for _ in 1 2; do (cd "$scratch" && "$target_dir/debug/examples/quickstart" >/dev/null); done
+    kafka_reads_example
+}
+
+kafka_reads_example() {
+    local status=0
+    for _ in 1 2; do (cd "$scratch" && "$CARGO_TARGET_DIR/debug/examples/quickstart" >/dev/null); done
     tests/kafka/check.sh "$scratch/thalweg-data" 2>"$scratch/kafka" || status=$?
     if [ $status -eq 77 ]; then
         skip "$(sed 's/^skip: //' "$scratch/kafka")"
