@@ -74,10 +74,6 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                     assert!(Instant::now() < deadline, "the workers are stuck in round {round}");
                     supervise(&mut workers);
                 }
-                if round % (ROUNDS / BROKER_KILLS) == 0 {
-                    broker.kill();
-                    scope.spawn(|| assert!(broker.start_process()));
-                }
                 // No queue can tell a job that is killed in each of its attempts from one that crashes its process. A last
                 // attempt can start at any moment after the one before it was killed, and is safe only when its outcome is stored.
                 wait_until("the outcomes of last attempts", || {
@@ -89,6 +85,10 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                     supervise(&mut workers);
                     false
                 });
+                if round % (ROUNDS / BROKER_KILLS) == 0 {
+                    broker.kill();
+                    scope.spawn(|| assert!(broker.start_process()));
+                }
                 for victim in (round * 5..).take(KILLS_PER_ROUND) {
                     workers[victim % PROCESSES] = start();
                 }
