@@ -20,9 +20,12 @@ portable() {
 
 # Copies the compiled dependencies of the step `build`. A build in its directory would keep the other rows waiting for cargo's lock.
 copy_dependencies() {
-    [ -d "$target_dir/debug/build" ] || return 0
-    mkdir -p "$CARGO_TARGET_DIR/debug/build"
-    find "$target_dir/debug/build" -mindepth 1 -maxdepth 1 ! -name 'thalweg*' -exec cp -Rpu {} "$CARGO_TARGET_DIR/debug/build" \;
+    local -r from=$target_dir/debug/build to=$CARGO_TARGET_DIR/debug/build
+    if [ ! -d "$from" ] || [ -d "$to" ]; then return 0; fi
+    rm -rf "$to.partial" # cargo would trust a truncated file
+    mkdir -p "$to.partial"
+    find "$from" -mindepth 1 -maxdepth 1 ! -name 'thalweg*' -print0 | xargs -0 -r cp -Rp -t "$to.partial"
+    mv "$to.partial" "$to"
 }
 
 # Long. The README's commands as a user runs them: with the default features, no optimisation, samples of the searches, and no Kafka.
@@ -44,8 +47,8 @@ peers() {
     CARGO_TARGET_DIR=$target_dir/default RUSTC_WORKSPACE_WRAPPER='' run_tests cargo test --locked --package thalweg-peers
 }
 
-# Long. The simulation, or the focused test that a fault names, must find each planted fault. Both use one optimised library, and the
-# dependencies of `default_features`. Cargo keeps the two libraries apart, because their compiler wrappers differ.
+# Long. The simulation, or the focused test that a fault names, must find each planted fault. The step shares the dependencies of
+# `default_features`. Cargo keeps their libraries apart, because the compiler wrappers differ.
 controls() {
     has_python || return 0
     python3 tests/long/simulation/controls --profile=test --target-dir="$target_dir/default"

@@ -66,6 +66,20 @@ fn release_run_repeats_only_the_steps_that_have_not_passed_on_its_commit() {
 }
 
 #[test]
+fn value_that_looks_like_off_starts_no_long_run() {
+    let gate = Gate::new("", "true");
+    for variable in ["THALWEG_LONG", "THALWEG_RELEASE"] {
+        let output = Command::new(gate.0.path().join(".ci/run"))
+            .arg("wine")
+            .env_remove("CARGO_TARGET_DIR")
+            .env(variable, "0")
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(2), "{variable}: {output:?}");
+    }
+}
+
+#[test]
 fn run_fails_if_the_shell_of_a_step_is_killed() {
     let (has_passed, summary) = run_gate(false, "", "kill -TERM 0");
     assert!(!has_passed && summary.ends_with("FAILED in: wine, which has not finished\n"), "{summary}");

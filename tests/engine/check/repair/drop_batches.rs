@@ -313,7 +313,7 @@ fn kafka_dump_tool_reads_log_from_which_repair_dropped_batches() {
         .output()
         .unwrap();
     if output.status.code() == Some(77) {
-        return println!("skipped: Apache Kafka is not installed");
+        return println!("skipped: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(text.lines().filter(|line| line.starts_with("| offset:")).count(), 57, "{output:?}");
