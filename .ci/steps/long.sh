@@ -1,21 +1,23 @@
 # shellcheck shell=bash
 # The steps of a long run, most of which need a build of their own, and those of a release.
 
-# Long. The library's suite again, with what Windows has: files by their paths, and no maps. The searches have the gate's sizes,
-# or run their samples if the step is asked for without THALWEG_LONG. Other steps run the soak tests and the long sizes.
+# Long. The library's suite again, with what Windows has: files by their paths, and no maps. The tests have the gate's sizes,
+# or run their samples if the step is asked for without THALWEG_LONG. `.ci/search` runs the last two suites in full, with fresh seeds.
 portable() {
     local -x CARGO_TARGET_DIR=$target_dir/portable RUSTC_WORKSPACE_WRAPPER=$root/.ci/portable THALWEG_FULL=$long THALWEG_LONG=''
     copy_dependencies
     cargo build "${shared[@]}" --profile test --example quickstart --example graceful_shutdown # tests start them
+    cargo test "${shared[@]}" --no-run --test=searches --test=simulation
     # `server` runs in the step `tests`. `loom` and `repository` do not use the file layer.
     local suites
-    suites=$(targets test thalweg thalweg-long-tests | grep -vxE -- '--test=(server|loom|repository|simulation)')
+    suites=$(targets test thalweg | grep -vxE -- '--test=(server|repository)')
     # shellcheck disable=SC2086 # a list of arguments
     THALWEG_KAFKA_CACHE=$scratch run_tests cargo test "${shared[@]}" --no-fail-fast --lib $suites
     grep -q 'this platform has no maps' "$scratch/tests" || { echo "these tests have run on the native file layer"; return 1; }
     run_tests cargo test "${shared[@]}" --doc
-    simulation
     kafka_reads_example # in place of the comparisons that need Kafka's jars, which the empty cache has turned off
+    THALWEG_FULL='' run_tests cargo test "${shared[@]}" --test=searches
+    THALWEG_FULL='' simulation
 }
 
 # Copies the compiled dependencies of the step `build`. A build in its directory would keep the other rows waiting for cargo's lock.
