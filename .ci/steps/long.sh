@@ -2,7 +2,7 @@
 # The steps of a long run, most of which need a build of their own, and those of a release.
 
 # Long. The library's suite again, with what Windows has: files by their paths, and no maps. The tests have the gate's sizes,
-# or run their samples if the step is asked for without THALWEG_LONG. `.ci/search` runs the last two suites in full, with fresh seeds.
+# or run their samples if the step is asked for without THALWEG_LONG. The last two suites always do; `.ci/search` gives them fresh seeds.
 portable() {
     local -x CARGO_TARGET_DIR=$target_dir/portable RUSTC_WORKSPACE_WRAPPER=$root/.ci/portable THALWEG_FULL=$long THALWEG_LONG=''
     copy_dependencies
