@@ -138,7 +138,7 @@ impl Topics {
         // clean shutdown.
         report.damaged_files.extend(damaged.filter(|_| previous_exit == LastShutdown::Close));
         let has_crashed = !matches!(previous_exit, LastShutdown::Close | LastShutdown::Kill);
-        let restores = RestoreHistory::open(&layout, &topics, has_crashed);
+        let restores = RestoreHistory::open(&layout, &topics, has_crashed)?;
         report.failed.extend(restores.error());
         let topics = Topics {
             restores,
@@ -420,7 +420,6 @@ impl Topics {
     pub(crate) fn close(&self) -> Result<()> {
         self.admin.lock().closed = true;
         self.on_demand_creation.lock().closed = true;
-        self.restores.retry_write(&self.layout);
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));

@@ -20,10 +20,10 @@ use super::topic_file::TopicFile;
 use crate::cap::Cap;
 use crate::collections::SortedMap;
 use crate::entries::{ChecksummedText, RESTORES_FILE, RESTORES_TEMP};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
-use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, SyncPoint, read_start, write_via_temporary};
+use crate::sync::Arc;
+use crate::sys::{Disk, IoContext, SyncPoint, read_start, write_via_temporary};
 use crate::topic::topic_map::TopicMap;
 use crate::topic::{SCHEDULE_TOPIC, Topic};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -52,8 +52,6 @@ pub(crate) struct RestoreHistory {
     generation: Generation,
     /// Whether this is the first open of a backup.
     is_just_restored: bool,
-    /// Whether the open has added something that it could not write.
-    is_unwritten: Mutex<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,14 +95,25 @@ impl RestoreHistory {
             Ok(Some(RestoredBackup { first_open: Some((_, generation)), .. })) => *generation,
             _ => 1 + random_uuid().as_fields().0 % GENERATION_MAX,
         };
-        RestoreHistory { backups, generation, is_just_restored: false, is_unwritten: Mutex::new(false) }
+        RestoreHistory { backups, generation, is_just_restored: false }
     }
 
     /// Reads the file, and durably records the first open of a backup, and the open after a crash that may have lost unsynced records.
-    pub(in crate::topic) fn open(layout: &DirectoryLayout, topics: &TopicMap, has_crashed: bool) -> Self {
+    ///
+    /// # Errors
+    ///
+    /// An I/O error or a full disk that prevents this. The broker must not open then: once new jobs have reused the offsets, no later
+    /// open can tell where the logs had ended.
+    pub(in crate::topic) fn open(layout: &DirectoryLayout, topics: &TopicMap, has_crashed: bool) -> Result<Self> {
         let mut history = RestoreHistory::read(layout);
-        let Ok(backups) = &mut history.backups else { return history };
         let (now, ends) = (layout.clock.now(), ends_of_unsynced_queues(topics.values().filter(|_| has_crashed)));
+        let is_corrupt = |error: &Error| matches!(error.kind(), ErrorKind::Storage { .. });
+        let backups = match &mut history.backups {
+            Ok(backups) => backups,
+            // A corrupt file makes statuses fail after the next open, too.
+            Err(error) if ends.is_empty() || is_corrupt(error) => return Ok(history),
+            Err(error) => return Err(error.clone()),
+        };
         let mut has_changed = !ends.is_empty();
         for (name, ends) in backups.iter_mut().flat_map(|backup| backup.ends.iter_mut()) {
             for (end, current) in ends.iter_mut().zip(topics.get(name).into_iter().flat_map(|topic| ends_of(topic))) {
@@ -120,16 +129,10 @@ impl RestoreHistory {
         if !ends.is_empty() {
             add_crash(backups, now, ends);
         }
-        *history.is_unwritten.get_mut() = has_changed && !write(layout, backups);
-        history
-    }
-
-    /// Repeats a write that has failed at the open. Until it succeeds, only the records at reused offsets show that jobs were lost.
-    pub(in crate::topic) fn retry_write(&self, layout: &DirectoryLayout) {
-        let mut is_unwritten = self.is_unwritten.lock();
-        if let (true, Ok(backups)) = (*is_unwritten, &self.backups) {
-            *is_unwritten = !write(layout, backups);
+        if has_changed {
+            write(layout, backups)?;
         }
+        Ok(history)
     }
 
     pub(crate) fn is_just_restored(&self) -> bool {
@@ -221,18 +224,11 @@ pub(in crate::topic) fn ends_with_job_ids<'a>(
     ends
 }
 
-/// Replaces the file durably, and returns whether that has succeeded. A full disk must not keep the directory closed.
-fn write(layout: &DirectoryLayout, backups: &[RestoredBackup]) -> bool {
+/// Replaces the file durably. It may use the whole reserve, because the directory stays closed otherwise.
+fn write(layout: &DirectoryLayout, backups: &[RestoredBackup]) -> Result<()> {
     let (path, text) = (layout.dir.join(RESTORES_FILE), to_text(backups));
     let write = || write_via_temporary(&*layout.disk, RESTORES_TEMP, &path, text.as_bytes(), [SyncPoint::Backup; 2]);
-    let written = layout.disk_space_reserve.retry_io_releasing_up_to_half(write);
-    if let Err(error) = &written {
-        tracing::warn!(
-            "cannot write {}, so finished jobs can have a wrong status after the next open: {error}",
-            path.display()
-        );
-    }
-    written.is_ok()
+    layout.disk_space_reserve.retry_io_releasing_space(write).context("write", &path)
 }
 
 fn ends_of_unsynced_queues<'a>(topics: impl Iterator<Item = &'a Arc<Topic>>) -> EndsByTopic {
@@ -306,8 +302,7 @@ mod tests {
         }
         assert_eq!(backups.len(), CRASHES_MAX.get());
         let backups = Ok(parse(to_text(&backups).as_bytes()).unwrap());
-        let history =
-            RestoreHistory { backups, generation: 0, is_just_restored: false, is_unwritten: Mutex::new(false) };
+        let history = RestoreHistory { backups, generation: 0, is_just_restored: false };
         let has_lost = |queue, offset, at| history.has_lost(queue, queue, 0, offset, at).unwrap();
         assert!(has_lost("first", 10, 999));
         assert!((2..200).all(|crash| has_lost("later", 10 * crash, 1000 * crash - 1)));

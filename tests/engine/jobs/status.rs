@@ -4,10 +4,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig};
-use thalweg::simulation::{Background, Survival};
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Durability, ErrorKind, OffsetReset, ProducerRecord, TimestampType, TopicConfig, TopicPartition};
 
-use super::world::{DAY, DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
+use super::world::{DAY, DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World, broker_config};
 use crate::support::{WakeCounter, ready};
 
 /// Scenario 1. Defends D27.
@@ -396,27 +396,56 @@ fn job_that_is_deleted_while_it_runs_and_then_fails_is_unknown() {
     assert_eq!(w.status(id), JobStatus::Unknown);
 }
 
+/// Defends D27.
 #[test]
 fn lost_job_stays_unknown_if_the_open_cannot_record_the_crash() {
-    let topic = TopicConfig::new().retention(Some(Duration::ZERO));
-    let w = World::with(QueueConfig::new().topic(topic).durability(Durability::Os));
-    // A directory in the place of the temporary file makes the write fail.
-    let obstacle = |w: &World| w.data().join("thalweg.restores.tmp");
-    let lost = w.push("lost");
-    let (disk, dir) = (thalweg::simulation::SimulatedDisk::new(), tempfile::tempdir().unwrap());
-    let cut = thalweg::simulation::Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 };
-    w.disk.cut(&cut).write(w.data(), dir.path().join("data")).unwrap();
-    std::fs::create_dir(dir.path().join("data/thalweg.restores.tmp")).unwrap();
-    disk.clock().advance(SECOND);
+    for can_read in [true, false] {
+        let topic = TopicConfig::new().retention(Some(Duration::ZERO));
+        // The first power cut creates the file.
+        let w = World::with(QueueConfig::new().topic(topic).durability(Durability::Os)).restart(Restart::PowerCut);
+        w.push("kept");
+        let w = w.restart(Restart::Close).restart_after(Restart::PowerCut, SECOND);
+        let lost = w.push("lost");
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let cut = Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 };
+        w.disk.cut(&cut).write(w.data(), &data).unwrap();
+
+        let [failing, disk] = [SimulatedDisk::new(), SimulatedDisk::new()];
+        // A directory in the place of the temporary file makes the write fail.
+        let obstacle = data.join("thalweg.restores.tmp");
+        std::fs::create_dir(&obstacle).unwrap();
+        if !can_read {
+            failing.make_unreadable(data.join("thalweg.restores")).unwrap();
+        }
+        let error = failing.open_broker(&data, broker_config()).unwrap_err().to_string();
+        assert!(
+            error.contains("thalweg.restores") && error.contains(if can_read { "write" } else { "read" }),
+            "{error}"
+        );
+        std::fs::remove_dir(obstacle).unwrap();
+
+        disk.clock().advance(MINUTE);
+        let w = World::open(disk, dir);
+        w.push("next");
+        assert_eq!(w.run_all(), ["kept", "next"]);
+        w.advance(SECOND);
+        w.broker.enforce_retention().unwrap();
+        assert_eq!(w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap(), 2);
+        assert_eq!(w.restart(Restart::Kill).status(lost), JobStatus::Unknown);
+    }
+}
+
+#[test]
+fn open_records_a_crash_with_the_reserve_of_a_full_disk() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    w.push("job");
+    let (disk, dir) = w.stop(Restart::Kill);
+    disk.switch_off_cache_identity(); // so that the open cannot rule out a power cut
+    disk.set_capacity(Some(disk.used_bytes()));
     let w = World::open(disk, dir);
-    assert!(!w.data().join("thalweg.restores").exists());
-    std::fs::remove_dir(obstacle(&w)).unwrap();
-    w.push("next");
-    w.run_all();
-    w.advance(SECOND);
-    w.broker.enforce_retention().unwrap();
-    assert_eq!(w.broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap(), 1);
-    assert_eq!(w.restart(Restart::Kill).status(lost), JobStatus::Unknown);
+    assert!(w.data().join("thalweg.restores").exists());
+    assert_eq!(w.run_all(), ["job"]);
 }
 
 #[test]
