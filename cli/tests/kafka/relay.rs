@@ -23,7 +23,20 @@ pub(crate) struct Relay {
 #[derive(Default)]
 struct RelayState {
     lost: Option<DropDirection>,
+    /// The API key of the request with which a failure begins.
+    trigger: Option<(i16, DropDirection)>,
     sockets: Vec<Weak<TcpStream>>,
+}
+
+impl RelayState {
+    fn drops(&mut self, bytes: &[u8], direction: DropDirection) -> bool {
+        // The API key follows the length. A small request to a coordinator arrives in a read of its own.
+        let is_request = |key: i16| direction == DropDirection::Requests && bytes.get(4..6) == Some(&key.to_be_bytes());
+        if let Some((_, lost)) = self.trigger.take_if(|(key, _)| is_request(*key)) {
+            self.lost = Some(lost);
+        }
+        self.lost.is_some_and(|lost| lost == direction || lost == DropDirection::Both)
+    }
 }
 
 impl Relay {
@@ -61,6 +74,11 @@ impl Relay {
         self.state.lock().unwrap().lost = Some(lost);
     }
 
+    /// Like `start_dropping`, but begins with the next request that has this API key.
+    pub(crate) fn start_dropping_at(&self, api_key: i16, lost: DropDirection) {
+        self.state.lock().unwrap().trigger = Some((api_key, lost));
+    }
+
     /// Ends the failure. Existing connections are closed, because a TCP stream cannot continue after a gap.
     pub(crate) fn restore(&self) {
         let mut state = self.state.lock().unwrap();
@@ -81,8 +99,7 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, direction: DropDirection, s
     let _ = to.set_nodelay(true);
     let mut bytes = vec![0; 64 << 10];
     while let Ok(len @ 1..) = from.read(&mut bytes) {
-        let is_lost = state.lock().unwrap().lost.is_some_and(|lost| lost == direction || lost == DropDirection::Both);
-        if !is_lost && to.write_all(&bytes[..len]).is_err() {
+        if !state.lock().unwrap().drops(&bytes[..len], direction) && to.write_all(&bytes[..len]).is_err() {
             break;
         }
     }

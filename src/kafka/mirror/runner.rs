@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 pub use self::stats::MirrorStats;
+use self::transaction::UnconfirmedCommit;
 use super::backlog::ReplicationBacklog;
 use super::config::MirrorConfig;
 use super::expiry::ExpiringRecords;
@@ -160,6 +161,7 @@ pub struct Mirror {
     /// thread from running the same mirror.
     rejections_and_run_lock: Mutex<RejectionTracker>,
     expiring: Mutex<ExpiringRecords>,
+    unconfirmed_commit: Mutex<Option<UnconfirmedCommit>>,
     /// The warnings about settings that have been logged.
     logged_warnings: Mutex<HashSet<String>>,
     /// When the mirror last warned that it cannot read the settings of a target.
@@ -227,6 +229,7 @@ impl Broker {
             last_progress: Mutex::new(self.engine().clock.instant()),
             rejections_and_run_lock: Mutex::default(),
             expiring: Mutex::default(),
+            unconfirmed_commit: Mutex::default(),
             logged_warnings: Mutex::default(),
             unassessed_warned_at: Mutex::default(),
             stopped: AtomicBool::new(false),

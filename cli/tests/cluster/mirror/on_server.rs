@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use thalweg::kafka::{Mirror, MirrorConfig};
-use thalweg::server::{ServerConfig, set_password};
+use thalweg::server::{Server, ServerConfig, set_password};
 use thalweg::testing::{TestServer, server, server_with};
 use thalweg::{
     Acks, Broker, BrokerConfig, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, StoreFullPolicy,
     TopicConfig, TopicPartition,
 };
+
+use crate::kafka::relay::{DropDirection, Relay};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -279,6 +281,37 @@ fn mirror_discards_its_position_in_a_deleted_topic() {
         offsets.iter().find(|at| at.partition == first_partition(topic))?.committed.as_ref().map(|at| at.offset())
     };
     assert_eq!(["t", "gone", "again"].map(|topic| position(topic).unwrap_or(0)), [1, 0, 0]);
+}
+
+#[test]
+fn commit_without_a_response_counts_its_records_once() {
+    const END_TXN: i16 = 26;
+    let run = |lost| {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let ((_remote_dir, remote), (_dir, broker)) = (local(), local());
+        let config = ServerConfig::new().listeners("127.0.0.1:0").advertised_listeners(&address);
+        let server = Server::bind(&remote, config).unwrap();
+        let relay = Relay::with_listener(listener, server.local_addr().port());
+        let mirror = broker.mirror(MirrorConfig::new(address)).unwrap();
+        let ended = with_running_mirror(&mirror, |_| {
+            send_values(&broker, "t", &["a"]);
+            eventually(|| mirror.stats().records_mirrored() == 1);
+            relay.start_dropping_at(END_TXN, lost);
+            send_values(&broker, "t", &["b"]);
+            eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("commit")));
+            assert_eq!(values(&remote, "t").len(), if lost == DropDirection::Responses { 2 } else { 1 });
+            relay.restore();
+            send_values(&broker, "t", &["c"]);
+            eventually(|| values(&remote, "t") == ["a", "b", "c"]);
+        });
+        ended.unwrap();
+        assert_eq!(mirror.stats().records_mirrored(), 3, "{lost:?}");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(DropDirection::Requests));
+        run(DropDirection::Responses);
+    });
 }
 
 #[test]
@@ -644,7 +677,7 @@ fn mirror_errors_never_reveal_the_value_of_a_setting() {
 }
 
 /// Starts a server whose topic `t` has a flipped bit in its second batch, and whose topic `u` is intact.
-fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
+fn corrupt_cluster() -> (Server, Broker, TempDir) {
     let (dir, broker) = local();
     broker.create_topic("u", 1, TopicConfig::new()).unwrap();
     for (topic, value) in [("t", "before"), ("t", "corrupt"), ("t", "after"), ("u", "other")] {
@@ -657,7 +690,7 @@ fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     let broker = Broker::open(dir.path()).unwrap();
-    (thalweg::server::Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker, dir)
+    (Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker, dir)
 }
 
 #[track_caller]

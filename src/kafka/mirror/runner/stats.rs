@@ -40,8 +40,7 @@ pub struct MirrorStats {
 impl MirrorStats {
     /// Returns the number of records that this [`Mirror`](super::Mirror) has replicated, in either direction.
     ///
-    /// It omits the records of a transaction that the cluster has committed without its response arriving. To wait for the mirror,
-    /// use [`backlog`](MirrorStats::backlog).
+    /// If the response to a commit is lost, its records count once the mirror has connected again.
     pub fn records_mirrored(&self) -> u64 {
         self.handed_over
     }

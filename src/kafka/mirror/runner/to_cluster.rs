@@ -29,6 +29,7 @@ impl Mirror {
         let (mut session, checkpoints) =
             OutboundSession::open(&self.config, &self.id, &targets, rejections.max_batch_bytes, should_continue)?;
         self.warn_once(session.replication_warning.take());
+        self.resolve_unconfirmed_commit(&checkpoints);
         let mut source = MirrorSource::new(checkpoints);
         *self.waker.lock() = Some(source.waker());
         let mut next_maintenance = self.now();

@@ -22,7 +22,22 @@ const MAX_TRANSACTION_BYTES: usize = 32 << 20;
 /// The age at which the mirror commits its current transaction, even if it is below the size limit.
 const MAX_TRANSACTION_DURATION: Duration = Duration::from_millis(500);
 
+/// A commit that has failed, but that the cluster may have carried out.
+#[derive(Debug)]
+pub(super) struct UnconfirmedCommit {
+    checkpoints: Vec<(String, String)>,
+    records: u64,
+}
+
 impl Mirror {
+    /// Counts the records of an unconfirmed commit if its checkpoints are among those that a new session has found `stored`.
+    pub(super) fn resolve_unconfirmed_commit(&self, stored: &HashMap<String, String>) {
+        let Some(UnconfirmedCommit { checkpoints, records }) = self.unconfirmed_commit.lock().take() else { return };
+        if checkpoints.iter().all(|(key, checkpoint)| stored.get(key) == Some(checkpoint)) {
+            self.update_stats(|stats| stats.handed_over += records);
+        }
+    }
+
     /// Replicates the available records in one transaction. Does nothing if there are none.
     pub(super) fn replicate_transaction(
         &self,
@@ -56,7 +71,7 @@ impl Mirror {
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
             self.expiring.lock().sync_copies().map_err(ClusterFailure::Transient)?;
             let checkpoints = source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?;
-            session.commit(&checkpoints, |connection_error| {
+            let committed = session.commit(&checkpoints, |connection_error| {
                 if next_maintenance <= self.now() {
                     self.measure_backlog();
                     next_maintenance = self.now() + MAINTENANCE_INTERVAL;
@@ -65,7 +80,12 @@ impl Mirror {
                     self.update_stats(|stats| stats.failure = Some(cluster_error(connection_error, true)));
                 }
                 self.should_continue() && !self.has_retry_timed_out(mode)
-            })
+            });
+            if let Err(ClusterFailure::Transient(_)) = committed {
+                let records = transaction.sent.len() as u64;
+                *self.unconfirmed_commit.lock() = Some(UnconfirmedCommit { checkpoints, records });
+            }
+            committed
         })();
         if let Err(ClusterFailure::Rejected(records)) = &outcome {
             source.rewind_to_replicated_offsets();
