@@ -14,6 +14,7 @@ use std::env;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 
+use thalweg::Compression;
 use thalweg::simulation::SyncPoint;
 
 use crate::aims::Aim;
@@ -44,6 +45,17 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
         None => text.parse().ok().and_then(|seed: u64| Some(seed..seed.checked_add(1)?))?,
     };
     (!seeds.is_empty()).then_some(seeds)
+}
+
+/// Returns the option of the script `run` that selects this build. A seed's run depends on the library's features and file layer.
+fn build_option() -> &'static str {
+    if cfg!(thalweg_portable) {
+        "--portable "
+    } else if Compression::Zstd.is_supported() {
+        "--gate "
+    } else {
+        ""
+    }
 }
 
 fn parse_aim(text: &str) -> Aim {
@@ -109,7 +121,7 @@ impl Variables {
         // The failure of a branch is repeated by the run, so it begins with two places.
         let (history, failure) = (history.describe(Some(failure)), failure.replacen(":\n", ": ", 2));
         println!("\n{history}seed {seed} failed: {failure}");
-        println!("replay it with: {variables}tests/long/simulation/run {seed}{search}");
+        println!("replay it with: {variables}tests/long/simulation/run {}{seed}{search}", build_option());
         self.failed.push(seed);
         assert!(self.failed.len() < self.failures_max, "these seeds failed: {:?}", self.failed);
     }
