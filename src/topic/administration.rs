@@ -29,6 +29,7 @@ use crate::entries::check_topic_name;
 use crate::error::{Error, ErrorKind, Result};
 use crate::random::random_uuid;
 use crate::sync::Arc;
+use crate::types::Durability;
 
 /// Derives a topic's settings from its current ones.
 type SettingsChange<'a> = &'a dyn Fn(&TopicConfig) -> Result<Option<TopicConfig>>;
@@ -161,6 +162,9 @@ impl Topics {
         let previous = self.get(name)?;
         let Some(config) = change(previous.config())? else { return Ok(previous) };
         check_settings(&config)?;
+        if config.get_retention_share_hold() && config.get_durability() == Durability::Fsync {
+            sync_all_jobs(&previous)?;
+        }
         let topic = Arc::new(previous.with_config(Arc::new(config)));
         self.layout.write_topic_file(name, &topic.to_topic_file()).inspect_err(|_| {
             // Try to restore the previous topic file. If that also fails, the next open finds either the old or the new
@@ -368,6 +372,22 @@ fn validate_new_topic(name: &str, partitions: i32, config: &TopicConfig) -> Resu
     check_topic_name(name)?;
     check_partition_count(partitions, 1)?;
     check_settings(config)
+}
+
+/// Makes the present and future jobs of a queue durable, before its topic file says `fsync`. An open would not record that a power cut
+/// has lost jobs of such a queue, so they could count as done. After an error, its logs can sync each job until they are reopened.
+fn sync_all_jobs(queue: &Topic) -> Result<()> {
+    if queue.config().get_durability() == Durability::Fsync {
+        return Ok(());
+    }
+    let config = Arc::new(queue.config().clone().durability(Durability::Fsync));
+    for partition in &queue.partitions {
+        partition.alter_config(&config);
+        if let Ok(log) = partition.log() {
+            partition.sync_to_under_lock(log.log_end())?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
