@@ -35,7 +35,8 @@ pub(crate) type Generation = u32;
 pub(crate) const GENERATION_MAX: Generation = (1 << 22) - 1;
 
 pub(crate) const CORRUPT_RESTORES_MESSAGE: &str = "the list of restored backups is corrupt, so finished jobs have no status; \
-    put the file back and reopen the directory. If you delete it instead, jobs that a restore has lost can be reported as done";
+    put the file back or delete it, and reopen the directory. Jobs that a restore or a power cut has lost can be reported as done, \
+    unless the file lists that loss";
 
 const FILE_BYTES_MAX: u64 = 1 << 28;
 
@@ -102,15 +103,15 @@ impl RestoreHistory {
     ///
     /// # Errors
     ///
-    /// An I/O error or a full disk that prevents this. The broker must not open then: once new jobs have reused the offsets, no later
-    /// open can tell where the logs had ended.
+    /// A failed write, or a failed read if there is a crash to record. The broker must not open then: once new jobs have reused the
+    /// offsets, no later open can tell where the logs had ended.
     pub(in crate::topic) fn open(layout: &DirectoryLayout, topics: &TopicMap, has_crashed: bool) -> Result<Self> {
         let mut history = RestoreHistory::read(layout);
         let (now, ends) = (layout.clock.now(), ends_of_unsynced_queues(topics.values().filter(|_| has_crashed)));
         let is_corrupt = |error: &Error| matches!(error.kind(), ErrorKind::Storage { .. });
         let backups = match &mut history.backups {
             Ok(backups) => backups,
-            // A corrupt file makes statuses fail after the next open, too.
+            // A corrupt file makes statuses fail until an operator replaces it, whom its error warns.
             Err(error) if ends.is_empty() || is_corrupt(error) => return Ok(history),
             Err(error) => return Err(error.clone()),
         };
