@@ -3,9 +3,10 @@
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
+use crate::collections::HashSet;
 use crate::group::GroupState;
 use crate::group::event::{EventTime, GroupError, JoinGroup, RequestId};
-use crate::group::protocol::Subscription;
+use crate::group::protocol::{Assignment, Subscription};
 use crate::group::record::GroupMetadata;
 use crate::sync::Arc;
 
@@ -24,10 +25,11 @@ pub(super) struct StaticMemberReplacement {
 
 impl ClassicGroup {
     /// Replaces the static member `old_id` with the joining member, and fences the old id. No rebalance is needed if
-    /// the group is stable, the subscribed topics are unchanged, and the same assignor would be chosen.
+    /// the group is stable, the subscribed topics are unchanged, the same assignor would be chosen, and the old member
+    /// had no partitions to revoke.
     ///
     /// Follows Kafka's `GroupMetadataManager.updateStaticMemberThenRebalanceOrCompleteJoin`. Kafka also skips the
-    /// rebalance if the topics have changed, which can leave the new topics unread.
+    /// rebalance if the topics have changed or a revocation is pending, which can leave partitions unread.
     pub(super) fn replace_static_member(
         &mut self,
         request_id: RequestId,
@@ -47,7 +49,8 @@ impl ClassicGroup {
         self.lower_next_deadline_to(member.session_deadline);
         let has_same_topics = self.subscribed_topics(&member) == self.subscribed_topics(&predecessor);
         self.members.insert(member);
-        if self.state() == GroupState::Stable && has_same_topics && self.is_chosen_protocol_unchanged() {
+        let is_settled = self.state() == GroupState::Stable && !self.has_partitions_to_revoke(&predecessor);
+        if is_settled && has_same_topics && self.is_chosen_protocol_unchanged() {
             effects.record = Some(self.metadata());
             self.replacement = Some(StaticMemberReplacement {
                 request_id,
@@ -65,6 +68,15 @@ impl ClassicGroup {
     /// Returns the topics that a member subscribes to, or `None` if its metadata is not a consumer subscription.
     fn subscribed_topics(&self, member: &ClassicGroupMember) -> Option<Vec<Arc<str>>> {
         Some(Subscription::decode(member.metadata(self.protocol.as_deref())).ok()?.topics)
+    }
+
+    /// Returns whether a member has joined with partitions that its assignment lacks. A cooperative assignor gives those to no one
+    /// until the member rejoins, and a successor would have no reason to do that.
+    fn has_partitions_to_revoke(&self, member: &ClassicGroupMember) -> bool {
+        let Ok(subscription) = Subscription::decode(member.metadata(self.protocol.as_deref())) else { return false };
+        let Ok(assignment) = Assignment::decode(&member.assignment) else { return false };
+        let assigned: HashSet<_> = assignment.partitions.iter().collect();
+        subscription.owned_partitions.iter().any(|partition| !assigned.contains(partition))
     }
 
     fn is_chosen_protocol_unchanged(&self) -> bool {

@@ -2,7 +2,9 @@
 
 use super::test_group::*;
 use crate::group::GroupState::{CompletingRebalance, PreparingRebalance, Stable};
-use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity};
+use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, Protocol, SyncGroup};
+use crate::group::protocol::{Assignment, Subscription};
+use crate::types::TopicPartition;
 
 /// Creates a stable group with the static leader `a` (instance id `i`) and the static follower `b` (instance id `j`).
 fn stable() -> TestGroup {
@@ -117,6 +119,28 @@ fn static_member_rejoin_rebalances_if_the_assignor_changes() {
     );
     let request_id = group.join(offering(&["sticky"], static_member("j", "d")));
     assert_eq!((group.outcome(request_id).as_str(), group.state()), ("waits", PreparingRebalance));
+}
+
+#[test]
+fn static_member_rejoin_rebalances_if_its_predecessor_had_partitions_to_revoke() {
+    let partitions = |count| Vec::from_iter((0..count).map(|number| TopicPartition::new("t", number)));
+    let owning = |count, request| {
+        let (topics, owned_partitions) = (vec!["t".into()], partitions(count));
+        let subscription = Subscription { topics, owned_partitions, user_data: None, generation: None, rack: None };
+        let protocol = Protocol { name: "cooperative-sticky".to_owned(), metadata: subscription.encode().unwrap() };
+        JoinGroup { protocols: vec![protocol], ..request }
+    };
+    for (assigned, expected) in [(1, PreparingRebalance), (2, Stable), (3, Stable)] {
+        let mut group = TestGroup::new();
+        group.join(owning(0, static_member("i", "a")));
+        group.join(owning(2, static_member("j", "b")));
+        group.advance_time(2 * DELAY);
+        let assignment = Assignment { partitions: partitions(assigned), user_data: None }.encode().unwrap();
+        group.sync(SyncGroup { assignments: vec![("b".to_owned(), assignment)], ..sync_request(&group.identity("a")) });
+        assert_eq!(group.state(), Stable);
+        group.join(owning(0, static_member("j", "c")));
+        assert_eq!(group.state(), expected, "with {assigned} assigned partitions");
+    }
 }
 
 #[test]
