@@ -67,18 +67,12 @@ impl FlushState {
         is_new
     }
 
-    /// Clears the flag that marks an immediate or delayed flush as pending. This is called when that flush starts, so
-    /// that later appends request a new one.
+    /// Clears the flag that marks an immediate or delayed flush as pending. This is called when that flush starts or the
+    /// settings change, so that later appends request a new one.
     pub(super) fn clear_pending_flush(&self, flush: FlushUrgency) {
         // An append that finds the flag already set relies on this flush to sync its records. Use a swap instead of a
         // store: its acquire ordering ensures that the flush sees the log end offset of every such append.
         self.pending_flag(flush).swap(false, Ordering::AcqRel);
-    }
-
-    /// Lets the next append request a delayed flush even if one is already queued. This is needed after the topic's
-    /// flush interval changes, because the queued flush still has the old deadline.
-    pub(super) fn reset_delayed_request(&self) {
-        self.delayed_flush_pending.store(false, Ordering::Release);
     }
 
     /// Returns the end offset of the records that the most recently scheduled delayed sync is meant to cover.

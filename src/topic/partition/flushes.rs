@@ -19,6 +19,18 @@ impl Partition {
         }
     }
 
+    /// Queues a flush that is due after `flush.ms`, unless a delayed one is pending.
+    pub(super) fn request_flush_after_interval(self: &Arc<Self>, log: &Log) {
+        if self.flush_state.try_mark_flush_pending(FlushUrgency::Later) {
+            // A change of the settings clears the mark. Settings that were read before it was set could be older than that change,
+            // and all later appends would wait for their interval.
+            let config = log.config();
+            let is_fsync = config.get_durability() == Durability::Fsync;
+            let delay = if is_fsync { BACKGROUND_SYNC_DELAY } else { config.get_flush_interval() };
+            self.flusher.request(self, FlushUrgency::Later, self.clock.instant() + delay);
+        }
+    }
+
     /// Requests a flush that is due `after` from now, and that also seals the rolled segments.
     pub(super) fn request_seal(self: &Arc<Self>, after: Duration) {
         self.flush_state.request_segment_seal();

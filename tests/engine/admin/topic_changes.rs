@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use thalweg::scheduler::thread;
+use thalweg::simulation::Background;
 use thalweg::{
     AutoOffsetReset, ConsumerConfig, Durability, Error, ErrorKind, OffsetAndMetadata, ProducerConfig, ProducerRecord,
     Result, TimestampType, TopicPartition,
@@ -399,5 +400,32 @@ fn ack_reports_at_least_the_old_durability_while_it_is_raised() {
                 assert_ne!(ack.try_wait().map(|result| result.unwrap().durability), Some(Durability::Os));
             }
         });
+    });
+}
+
+/// Defends D2. An append can read the old interval before the change, and request its flush afterwards.
+#[test]
+fn shorter_flush_interval_applies_despite_concurrent_appends() {
+    const SHORT: Duration = Duration::from_millis(10);
+    with_schedules(30, || {
+        let store = TestDir::new();
+        let flushing_after = |interval| no_fsync().durability(Durability::Interval).flush_interval(interval);
+        let broker = store.open_with_topic(1, flushing_after(LONG));
+        let partition = broker.partition(&tp(0)).unwrap();
+        let producer = producer(&broker);
+        let send = || producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap().offset;
+        for _ in 0..5 {
+            broker.alter_topic("t", flushing_after(LONG)).unwrap();
+            thread::scope(|scope| {
+                let change = scope.spawn(|| broker.alter_topic("t", flushing_after(SHORT)).unwrap());
+                while !change.is_finished() {
+                    send();
+                }
+            });
+            thread::sleep(2 * SHORT);
+            let offset = send();
+            thread::sleep(2 * SHORT);
+            assert_eq!(Background::of(&broker).durable_end_offset(&partition), offset + 1);
+        }
     });
 }
