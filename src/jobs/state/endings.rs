@@ -189,6 +189,7 @@ impl QueueState {
                 None => {
                     self.effects.extend(self.is_scheduled(id).then_some(Effect::ReclaimEntry(id)));
                     self.remove_from_index(id);
+                    self.keys.may_have_ended_holder |= job.key.is_none();
                 }
             }
             self.effects.push(Effect::Wake(Some(id)));

@@ -60,6 +60,8 @@ pub(super) struct KeyTable {
     replaced_by_key: BTreeMap<KeyHash, BTreeSet<JobId>>,
     /// The highest sequence number of a job that was given a key.
     last_sequence: i64,
+    /// Whether a scheduled job has ended with an unknown key, so that it may still be among the holders.
+    pub(super) may_have_ended_holder: bool,
 }
 
 impl KeyTable {
@@ -192,6 +194,13 @@ impl QueueState {
         self.end_replacement(job.id);
         if let Some(key) = job.key.filter(|key| self.holder(key.hash) == Some(job.id)) {
             self.keys.holders.remove(&key.hash);
+        }
+    }
+
+    /// Frees the keys of jobs that were cancelled after their entries had moved. It visits all keys, but only after such an end.
+    pub(in crate::jobs) fn release_ended_holders(&mut self) {
+        if std::mem::take(&mut self.keys.may_have_ended_holder) {
+            self.release_ended_scheduled_keys();
         }
     }
 

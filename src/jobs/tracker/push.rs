@@ -255,6 +255,7 @@ impl Locked<'_> {
     fn claim_key(&mut self, key: JobKey) -> Result<Claim> {
         let (progress, limit) = (self.prepare_claim(key.hash)?, self.tracker.limits().max_unique_keys);
         if !self.has_room_for_key(key.hash, limit) {
+            self.release_ended_holders();
             let _ = self.delete_ended_windows();
         }
         if self.has_room_for_key(key.hash, limit) {

@@ -107,6 +107,15 @@ fn delayed_job_holds_its_key_while_it_moves_to_the_queue() {
     assert!(!unique(&w, "key").is_duplicate);
 }
 
+#[test]
+fn cancelled_job_whose_entry_has_moved_leaves_room_for_another_key() {
+    let w = World::with(QueueConfig::new().max_unique_keys(1));
+    let id = w.q.job("job").unique("key").delay(300 * HOUR).push().wait().unwrap().id;
+    (0..100).for_each(|_| w.advance(HOUR)); // the wheel passes its slot
+    assert_eq!(w.q.cancel(id).unwrap(), JobStatus::Cancelled);
+    assert!(!unique(&w, "other").is_duplicate);
+}
+
 /// Scenario 19: the relay of an outbox crashes before it deletes a row, and pushes it again. Defends D30.
 #[test]
 fn window_holds_the_key_after_the_job_is_done_and_deleted() {
