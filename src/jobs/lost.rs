@@ -27,6 +27,11 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// The number of offsets after each loss whose push times are stored. It limits their size to about 32 KiB per partition.
 const REUSED_OFFSETS_MAX: Cap<Offset> = Cap::new(16_384, 16);
 
+/// Returns whether a restore or a power cut may have lost jobs of `queue`, of any priority.
+pub(super) fn may_have_lost_jobs(restores: &RestoreHistory, queue: &str) -> bool {
+    restores.may_list_any(Priority::ALL.into_iter().map(|priority| priority.topic_of(queue)))
+}
+
 /// Returns the offsets in a partition of `queue` at which a job needs its record or its push time to count as done.
 pub(super) fn reused_offsets(restores: &RestoreHistory, queue: &str, partition: JobLocation) -> Vec<Range<Offset>> {
     let ends = restores.ends_before_losses(queue, &partition.priority.topic_of(queue), partition.partition);
@@ -213,7 +218,7 @@ impl QueueHistory<'_> {
                 let is_lost = lost.slot_ends.lock().get(&id.wheel_slot()).is_some_and(|end| id.offset() < *end);
                 Ok(is_lost || restores.generation_at(id.wheel_slot(), id.offset())? != id.generation())
             }
-            (None, Some(JobLocation { priority, partition, offset })) if restores.may_have_lost_jobs_of(queue) => {
+            (None, Some(JobLocation { priority, partition, offset })) if may_have_lost_jobs(restores, queue) => {
                 let pushed_at = if state.wall_time() < id.timestamp() { Timestamp::MIN } else { id.timestamp() }; // by a wrong clock
                 restores.has_lost(queue, &priority.topic_of(queue), partition, offset, pushed_at)
             }

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::giving_up::OutcomeReclaimer;
-use super::lost::{LostJobs, record_dropped_jobs, record_interrupted_first_writes, record_loss};
+use super::lost::{LostJobs, may_have_lost_jobs, record_dropped_jobs, record_interrupted_first_writes, record_loss};
 use super::scheduled::ScheduledJobs;
 use super::store::record::StoredKey;
 use super::store::{JobStore, StoredQueue};
@@ -399,7 +399,7 @@ impl DeletionObserver for Jobs {
             return Ok(is_urgent); // a finished record may be all that keeps the schedule from sending its job again
         }
         let needs_tracker = self.context.shares.job_limits(queue.name()).skips_aborted_jobs
-            || self.context.topics.restores.may_have_lost_jobs_of(queue.name());
+            || may_have_lost_jobs(&self.context.topics.restores, queue.name());
         let tracker = if needs_tracker { Some(self.tracker_for(&queue)) } else { self.existing_tracker(queue.id()) };
         tracker.map_or(Ok(true), |tracker| tracker.before_reclaim(partition, is_urgent))
     }

@@ -7,6 +7,7 @@ use crate::collections::SortedMap;
 use crate::error::Result;
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::{JobId, position_of};
+use crate::jobs::lost::may_have_lost_jobs;
 use crate::jobs::scheduled::ScheduledJobs;
 use crate::jobs::state::{Copies, DeadVersions, PositionSet};
 use crate::jobs::store::CHANGES_PER_BATCH;
@@ -51,7 +52,7 @@ impl Tracker {
         }
         let has_index = self.lock().is_index_declared();
         // A missed occurrence has the position and the age of a lost job, so its success must be stored.
-        if has_index || self.context.topics.restores.may_have_lost_jobs_of(self.name()) {
+        if has_index || may_have_lost_jobs(&self.context.topics.restores, self.name()) {
             self.context.shares.start_inspecting_jobs(&self.controls);
         }
         let mut locked = self.lock();

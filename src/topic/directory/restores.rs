@@ -70,6 +70,11 @@ impl RestoredBackup {
         self.end(topic, partition).is_some_and(|end| offset < end)
     }
 
+    /// Returns whether `topic`, which stores jobs of `queue`, may have lost some. The topics of a queue can differ in their durability.
+    fn concerns(&self, queue: &str, topic: &str) -> bool {
+        self.ends.contains_key(queue) || self.ends.contains_key(topic)
+    }
+
     fn end(&self, topic: &str, partition: i32) -> Option<Offset> {
         self.ends.get(topic)?.get(usize::try_from(partition).ok()?).copied()
     }
@@ -167,9 +172,10 @@ impl RestoreHistory {
         Ok(earlier.map_or(0, |backup| backup.first_open.map_or(self.generation, |(_, generation)| generation)))
     }
 
-    /// Returns whether any restore or crash concerns `queue`, or that is unknown.
-    pub(crate) fn may_have_lost_jobs_of(&self, queue: &str) -> bool {
-        self.backups.as_ref().map_or(true, |backups| backups.iter().any(|backup| backup.ends.contains_key(queue)))
+    /// Returns whether any restore or crash lists one of the `topics`, or that is unknown.
+    pub(crate) fn may_list_any(&self, mut topics: impl Iterator<Item = impl AsRef<str>>) -> bool {
+        let Ok(backups) = &self.backups else { return true };
+        !backups.is_empty() && topics.any(|topic| backups.iter().any(|backup| backup.ends.contains_key(topic.as_ref())))
     }
 
     /// Returns whether a restore or a crash has removed the record of `queue` with this position and timestamp.
@@ -182,7 +188,7 @@ impl RestoreHistory {
         at: Timestamp,
     ) -> Result<bool> {
         Ok(self.backups()?.iter().any(|backup| {
-            backup.ends.contains_key(queue)
+            backup.concerns(queue, topic)
                 && !backup.has(topic, partition, offset)
                 && backup.first_open.is_none_or(|(restored_at, _)| at < restored_at)
         }))
@@ -190,7 +196,7 @@ impl RestoreHistory {
 
     /// Returns the offsets in a partition of `queue` from which a restore or a crash may have removed records.
     pub(crate) fn ends_before_losses(&self, queue: &str, topic: &str, partition: i32) -> Vec<Offset> {
-        let of_queue = self.backups.iter().flatten().filter(|backup| backup.ends.contains_key(queue));
+        let of_queue = self.backups.iter().flatten().filter(|backup| backup.concerns(queue, topic));
         of_queue.map(|backup| backup.end(topic, partition).unwrap_or(0).max(0)).collect()
     }
 

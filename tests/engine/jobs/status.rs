@@ -453,6 +453,23 @@ fn jobs_are_durable_before_their_queue_changes_to_fsync() {
     assert_ne!(changed, 0);
 }
 
+/// Defends D27. `alter_topic` leaves the topics of the other priorities as they are.
+#[test]
+fn lost_job_stays_unknown_if_only_the_topic_of_its_priority_is_unsynced() {
+    let topic = TopicConfig::new().retention(Some(Duration::ZERO));
+    let w = World::with(QueueConfig::new().topic(topic).durability(Durability::Os));
+    let push = |w: &World| w.q.job("job").priority(Priority::High).push().wait().unwrap().id;
+    let lost = push(&w);
+    w.broker.alter_topic("q", w.broker.topic("q").unwrap().config().clone().durability(Durability::Fsync)).unwrap();
+    let w = w.restart_after(Restart::PowerCut, SECOND);
+    let next = push(&w);
+    assert_eq!(w.run_all(), ["job"]);
+    w.advance(SECOND);
+    w.broker.enforce_retention().unwrap();
+    assert_eq!(w.broker.partition(&TopicPartition::new("__priority-high.q", 0)).unwrap().log_start().unwrap(), 1);
+    assert_eq!([w.status(lost), w.status(next)], [JobStatus::Unknown, DONE]);
+}
+
 #[test]
 fn open_records_a_crash_with_the_reserve_of_a_full_disk() {
     let w = World::with(QueueConfig::new().durability(Durability::Os));
