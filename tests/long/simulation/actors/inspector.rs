@@ -1,6 +1,6 @@
 //! A thread that checks progress and cost while the load and the faults continue. Its calls are not part of the history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -208,16 +208,21 @@ impl Actors<'_> {
     }
 
     /// Returns about how many bytes the newest record of each key takes, in a batch of its own. Tombstones stay for a day. A marker
-    /// that one compaction has found obsolete stays until the next one, which the marker does not cause.
+    /// whose records a compaction has removed stays until a later one, which the marker does not cause.
     pub(super) fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
         let log = self.broker.partition(partition).ok()?;
         let (mut sizes, mut offset, end) = (BTreeMap::new(), log.log_start().ok()?, log.high_watermark().ok()?);
-        let mut marker_bytes = 0;
+        let (mut marker_bytes, mut producers_with_records) = (0, BTreeSet::new());
         while offset < end {
             let fetched = log.fetch(offset, &FetchOptions::new()).ok().filter(|it| offset < it.next_offset())?;
             offset = fetched.next_offset();
-            let batches = fetched.slices().flat_map(|slice| Batch::parse_all(&slice));
-            marker_bytes += batches.filter(|batch| batch.is_expiring_marker).map(|batch| batch.len as u64).sum::<u64>();
+            for batch in fetched.slices().flat_map(|slice| Batch::parse_all(&slice)) {
+                if !batch.is_marker {
+                    producers_with_records.insert(batch.producer_id);
+                } else if !producers_with_records.remove(&batch.producer_id) || batch.is_expiring {
+                    marker_bytes += batch.len as u64;
+                }
+            }
             for record in &fetched.decode(true).ok()? {
                 let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
                 sizes.insert(key.to_vec(), BATCH_OVERHEAD_BYTES + (key.len() + value.len()) as u64);

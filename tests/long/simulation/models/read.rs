@@ -40,8 +40,10 @@ pub(crate) struct Batch {
     pub(crate) offsets: Range<Offset>,
     pub(crate) len: usize,
     pub(crate) is_transactional: bool,
-    /// Whether this is a transaction marker to which a compaction has given a delete horizon.
-    pub(crate) is_expiring_marker: bool,
+    pub(crate) is_marker: bool,
+    /// Whether a compaction has given it a delete horizon.
+    pub(crate) is_expiring: bool,
+    pub(crate) producer_id: i64,
 }
 
 impl Seen {
@@ -73,7 +75,9 @@ impl Batch {
                 offsets: base..base + field(23..27) + 1,
                 len,
                 is_transactional: has_attribute(TRANSACTIONAL),
-                is_expiring_marker: has_attribute(CONTROL) && has_attribute(DELETE_HORIZON),
+                is_marker: has_attribute(CONTROL),
+                is_expiring: has_attribute(DELETE_HORIZON),
+                producer_id: field(43..51),
             });
             bytes = bytes.get(len..).expect("D6: a batch is incomplete");
         }
