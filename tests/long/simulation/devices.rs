@@ -251,6 +251,9 @@ impl Observer for StoreObserver {
             _ => return,
         };
         let delay = |time| spend(&process, is_for_point, time);
+        if is_for_point && matches!(attempt.kind, OperationKind::Sync | OperationKind::SyncDir) {
+            process.models().replica.on_sync_for_point();
+        }
         match attempt.kind {
             OperationKind::Create => {
                 if is_point {

@@ -109,7 +109,7 @@ impl Actors<'_> {
 pub(crate) fn heal_store(store: &thalweg::simulation::SimulatedDisk) {
     store.heal();
     store.set_capacity(None);
-    store.set_sync_time(Duration::from_millis(1));
+    store.set_sync_time(crate::models::replica::STORE_SYNC_TIME);
 }
 
 fn failure_of(error: &Error) -> Option<ReplicaFailure> {

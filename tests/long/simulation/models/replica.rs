@@ -11,6 +11,9 @@ use super::{Environment, Restart, Span};
 use crate::history::Moment;
 use crate::plan::Feature;
 
+/// The time of each sync in a store without faults.
+pub(crate) const STORE_SYNC_TIME: Duration = Duration::from_millis(1);
+
 /// The free time that two points may take beyond the interval and their own transfer.
 const SLACK: Duration = Duration::from_millis(250);
 
@@ -101,6 +104,11 @@ impl Replica {
     pub(crate) fn spend(&mut self, time: Duration, now: Moment) {
         (self.last_delay, self.delayed_until) = (now, self.delayed_until.max(now.time + time));
         self.changes.iter_mut().for_each(|change| change.spent += time);
+    }
+
+    /// Counts a sync in the store as transfer. A large point has hundreds of objects, whose syncs add up to more than the slack.
+    pub(crate) fn on_sync_for_point(&mut self) {
+        self.changes.iter_mut().for_each(|change| change.spent += STORE_SYNC_TIME);
     }
 
     pub(crate) fn on_read_of_increment(&mut self, now: Moment) {
