@@ -251,9 +251,6 @@ impl Observer for StoreObserver {
             _ => return,
         };
         let delay = |time| spend(&process, is_for_point, time);
-        if is_for_point && matches!(attempt.kind, OperationKind::Sync | OperationKind::SyncDir) {
-            process.models().replica.on_sync_for_point();
-        }
         match attempt.kind {
             OperationKind::Create => {
                 if is_point {
@@ -284,6 +281,9 @@ impl Observer for StoreObserver {
                 process.models().replica.publish_point(process.now());
             }
             _ => {}
+        }
+        if is_for_point && matches!(attempt.kind, OperationKind::Sync | OperationKind::SyncDir) {
+            process.models().replica.on_sync_for_point(process.now());
         }
     }
 

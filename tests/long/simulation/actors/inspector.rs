@@ -7,7 +7,7 @@ use std::time::Duration;
 use thalweg::replica::{ReplicaState, ReplicaStats};
 use thalweg::scheduler::thread;
 use thalweg::simulation::Background;
-use thalweg::{FetchOptions, TopicPartition};
+use thalweg::{FetchOptions, Offset, TopicPartition};
 
 use super::Actors;
 use super::jobs::QUEUE;
@@ -212,22 +212,47 @@ impl Actors<'_> {
     pub(super) fn compacted_size(&self, partition: &TopicPartition) -> Option<u64> {
         let log = self.broker.partition(partition).ok()?;
         let (mut sizes, mut offset, end) = (BTreeMap::new(), log.log_start().ok()?, log.high_watermark().ok()?);
-        let (mut marker_bytes, mut producers_with_records) = (0, BTreeSet::new());
+        let mut markers = ObsoleteMarkers::default();
         while offset < end {
             let fetched = log.fetch(offset, &FetchOptions::new()).ok().filter(|it| offset < it.next_offset())?;
             offset = fetched.next_offset();
-            for batch in fetched.slices().flat_map(|slice| Batch::parse_all(&slice)) {
-                if !batch.is_marker {
-                    producers_with_records.insert(batch.producer_id);
-                } else if !producers_with_records.remove(&batch.producer_id) || batch.is_expiring {
-                    marker_bytes += batch.len as u64;
-                }
-            }
+            fetched.slices().flat_map(|slice| Batch::parse_all(&slice)).for_each(|batch| markers.add(&batch));
             for record in &fetched.decode(true).ok()? {
                 let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
                 sizes.insert(key.to_vec(), BATCH_OVERHEAD_BYTES + (key.len() + value.len()) as u64);
             }
         }
-        Some(sizes.values().sum::<u64>() + marker_bytes)
+        Some(sizes.values().sum::<u64>() + markers.bytes)
+    }
+}
+
+/// Sums the sizes of the markers that a compaction has left without records. It takes a log's batches in order.
+#[derive(Default)]
+struct ObsoleteMarkers {
+    bytes: u64,
+    next_offset: Offset,
+    /// The end of the last range of offsets that a compaction has removed.
+    gap_end: Offset,
+    /// The offset of each producer's last marker.
+    last_markers: BTreeMap<i64, Offset>,
+    producers_with_records: BTreeSet<i64>,
+}
+
+impl ObsoleteMarkers {
+    fn add(&mut self, batch: &Batch) {
+        if self.next_offset < batch.offsets.start {
+            self.gap_end = batch.offsets.start;
+        }
+        self.next_offset = batch.offsets.end;
+        if !batch.is_marker {
+            self.producers_with_records.insert(batch.producer_id);
+            return;
+        }
+        // Without a gap since its producer's last marker, the transaction never had records here.
+        let follows_gap = self.last_markers.insert(batch.producer_id, batch.offsets.start).unwrap_or(0) < self.gap_end;
+        let has_records = self.producers_with_records.remove(&batch.producer_id);
+        if follows_gap && !has_records {
+            self.bytes += batch.len as u64;
+        }
     }
 }

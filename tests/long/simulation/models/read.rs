@@ -41,8 +41,6 @@ pub(crate) struct Batch {
     pub(crate) len: usize,
     pub(crate) is_transactional: bool,
     pub(crate) is_marker: bool,
-    /// Whether a compaction has given it a delete horizon.
-    pub(crate) is_expiring: bool,
     pub(crate) producer_id: i64,
 }
 
@@ -65,7 +63,6 @@ impl Batch {
     pub(crate) fn parse_all(mut bytes: &[u8]) -> Vec<Batch> {
         const TRANSACTIONAL: u8 = 0x10;
         const CONTROL: u8 = 0x20;
-        const DELETE_HORIZON: u8 = 0x40;
         let mut batches = Vec::new();
         while bytes.get(16) == Some(&2) {
             let field = |at: Range<usize>| bytes[at].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte));
@@ -76,7 +73,6 @@ impl Batch {
                 len,
                 is_transactional: has_attribute(TRANSACTIONAL),
                 is_marker: has_attribute(CONTROL),
-                is_expiring: has_attribute(DELETE_HORIZON),
                 producer_id: field(43..51),
             });
             bytes = bytes.get(len..).expect("D6: a batch is incomplete");

@@ -49,8 +49,8 @@ pub(crate) struct Replica {
     failed_requests: u32,
     /// When the store last delayed a request.
     last_delay: Moment,
-    /// The time at which that delay ends.
-    delayed_until: Duration,
+    /// The time until which the store is busy with the requests for points.
+    transfer_until: Duration,
     /// When the writer's process was opened. It is `NEVER` while there is no writer.
     opened: Moment,
     last_check: Moment,
@@ -70,7 +70,7 @@ impl Replica {
             failures: None,
             failed_requests: 0,
             last_delay: Moment::default(),
-            delayed_until: Duration::ZERO,
+            transfer_until: Duration::ZERO,
             opened: Moment::NEVER,
             last_check: Moment::default(),
             knows_replica: false,
@@ -91,7 +91,7 @@ impl Replica {
 
     pub(crate) fn on_change(&mut self, topic: &'static str, call: Span) {
         if self.newest_point.max(self.opened) < call.start {
-            let (in_earlier_processes, spent) = (Duration::ZERO, self.delayed_until.saturating_sub(call.end.time));
+            let (in_earlier_processes, spent) = (Duration::ZERO, self.transfer_until.saturating_sub(call.end.time));
             self.changes.push(Change { topic, began: call.start, acknowledged: call.end, in_earlier_processes, spent });
         }
     }
@@ -102,13 +102,20 @@ impl Replica {
     }
 
     pub(crate) fn spend(&mut self, time: Duration, now: Moment) {
-        (self.last_delay, self.delayed_until) = (now, self.delayed_until.max(now.time + time));
-        self.changes.iter_mut().for_each(|change| change.spent += time);
+        self.last_delay = now;
+        self.count_transfer(time, now);
     }
 
     /// Counts a sync in the store as transfer. A large point has hundreds of objects, whose syncs add up to more than the slack.
-    pub(crate) fn on_sync_for_point(&mut self) {
-        self.changes.iter_mut().for_each(|change| change.spent += STORE_SYNC_TIME);
+    pub(crate) fn on_sync_for_point(&mut self, now: Moment) {
+        self.count_transfer(STORE_SYNC_TIME, now);
+    }
+
+    /// Counts the time that parallel requests share only once.
+    fn count_transfer(&mut self, time: Duration, now: Moment) {
+        let added = (now.time + time).saturating_sub(self.transfer_until.max(now.time));
+        self.transfer_until = self.transfer_until.max(now.time + time);
+        self.changes.iter_mut().for_each(|change| change.spent += added);
     }
 
     pub(crate) fn on_read_of_increment(&mut self, now: Moment) {
@@ -198,6 +205,6 @@ impl Replica {
         }
         let has_kept_notes = !may_be_lost && !restart.is_power_cut;
         self.knows_replica = has_kept_notes && self.opened < self.published[1] && self.is_directory_intact();
-        (self.opened, self.increment_reads) = (Moment::NEVER, 0);
+        (self.opened, self.increment_reads, self.transfer_until) = (Moment::NEVER, 0, Duration::ZERO);
     }
 }
