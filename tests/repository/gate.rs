@@ -178,6 +178,25 @@ fn search_does_not_count_the_time_that_a_turn_waits() {
 }
 
 #[test]
+fn search_names_a_ledger_that_it_cannot_read() {
+    let Some(gate) = gate_with_ledger(&[]) else { return };
+    gate.shell("rm .ci/searched.jsonl && mkdir .ci/searched.jsonl", &[]);
+    let output = Command::new(gate.0.path().join(".ci/search")).arg("--check").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && printed.lines().count() == 1 && printed.contains("searched.jsonl"),
+        "{printed}"
+    );
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+fn broken_compiler_fails_a_step_instead_of_skipping_it() {
+    let gate = Gate::new("", "");
+    gate.shell("mkdir target && cp /bin/false target/rustc && ! PATH=$PWD/target:$PATH .ci/cross musl", &[]);
+}
+
+#[test]
 fn remaining_search_ends_when_it_has_had_its_time() {
     let Some(gate) = gate_with_ledger(&[("connected", "0..500", 239), ("real_disk", "0..30", 120)]) else { return };
     let script = "echo test result: ok. 1";
