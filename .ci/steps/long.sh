@@ -102,7 +102,7 @@ idle_machine() {
 
 # Release. The library's present source must have had enough search.
 searched() {
-    if git diff HEAD -- .ci/searched.jsonl | grep '^-.*"failure"'; then
+    if git diff --no-color --no-ext-diff HEAD -- .ci/searched.jsonl | grep '^-.*"failure"'; then
         echo "this commit's ledger has a failure; remove it in the commit that fixes it"
         return 1
     fi

@@ -64,6 +64,7 @@ install_browser() {
 
 has_component() { # NAME: whether cargo has it; a skip if not
     if cargo "$1" --version >/dev/null 2>&1; then return 0; fi
+    cargo --version >/dev/null || exit # a broken cargo fails the step
     skip "this toolchain has no cargo $1"
     return 1
 }

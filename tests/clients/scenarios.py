@@ -279,6 +279,8 @@ def all_pass(server: Server, skipped: str, *families: str) -> bool:
             for client in CLIENTS:
                 client.close()
     print(f"{passed} passed, {failed} failed, {skipped} skipped")
+    if passed + failed == 0 and os.environ.get("THALWEG_ONLY"):
+        sys.exit("THALWEG_ONLY matches no scenario")
     return failed == 0
 
 

@@ -32,11 +32,19 @@ impl Gate {
         assert!(output.status.success(), "{output:?}");
     }
 
+    /// Returns the command `.ci/run`, without the variables of the run that has started this test.
+    fn command(&self, is_release: bool, argument: &str) -> Command {
+        let mut gate = Command::new(self.0.path().join(".ci/run"));
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"THALWEG_")) {
+            gate.env_remove(name);
+        }
+        gate.arg(argument).env_remove("CARGO_TARGET_DIR").env("THALWEG_RELEASE", if is_release { "1" } else { "" });
+        gate
+    }
+
     /// Returns whether the run has passed, and its output.
     fn run(&self, is_release: bool, argument: &str) -> (bool, String) {
-        let mut gate = Command::new(self.0.path().join(".ci/run"));
-        gate.arg(argument).env_remove("CARGO_TARGET_DIR").env("THALWEG_RELEASE", if is_release { "1" } else { "" });
-        let output = gate.output().unwrap();
+        let output = self.command(is_release, argument).output().unwrap();
         (output.status.success(), String::from_utf8(output.stdout).unwrap())
     }
 }
@@ -66,17 +74,28 @@ fn release_run_repeats_only_the_steps_that_have_not_passed_on_its_commit() {
 }
 
 #[test]
-fn value_that_looks_like_off_starts_no_long_run() {
+fn value_that_looks_like_off_is_refused() {
     let gate = Gate::new("", "true");
-    for variable in ["THALWEG_LONG", "THALWEG_RELEASE"] {
-        let output = Command::new(gate.0.path().join(".ci/run"))
-            .arg("wine")
-            .env_remove("CARGO_TARGET_DIR")
-            .env(variable, "0")
-            .output()
-            .unwrap();
+    for variable in ["THALWEG_LONG", "THALWEG_RELEASE", "THALWEG_RENEW"] {
+        let output = gate.command(false, "wine").env(variable, "0").output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{variable}: {output:?}");
     }
+}
+
+#[test]
+fn release_run_refuses_variables_that_change_what_it_checks() {
+    let gate = Gate::new("", "true");
+    for (variable, code) in [("THALWEG_SEEDS", 2), ("THALWEG_ONLY", 2), ("THALWEG_RENEW", 2), ("THALWEG_LOGHUB", 0)] {
+        let output = gate.command(true, "wine").env(variable, "1").output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{variable}: {output:?}");
+    }
+}
+
+#[test]
+fn release_run_fails_if_git_cannot_compare_the_working_tree() {
+    let gate = Gate::new("", "true");
+    gate.shell("echo corrupt >.git/index", &[]);
+    assert!(!gate.run(true, "wine").0);
 }
 
 #[test]
@@ -191,9 +210,14 @@ fn search_names_a_ledger_that_it_cannot_read() {
 
 #[test]
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
-fn broken_compiler_fails_a_step_instead_of_skipping_it() {
+fn broken_toolchain_fails_a_step_instead_of_skipping_it() {
     let gate = Gate::new("", "");
-    gate.shell("mkdir target && cp /bin/false target/rustc && ! PATH=$PWD/target:$PATH .ci/cross musl", &[]);
+    gate.shell("mkdir target && cp /bin/false target/rustc && cp /bin/false target/cargo", &[]);
+    let path = format!("{}/target:{}", gate.0.path().display(), std::env::var("PATH").unwrap());
+    for step in ["musl", "format"] {
+        let output = gate.command(false, step).env("PATH", &path).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{step}: {output:?}");
+    }
 }
 
 #[test]
@@ -210,7 +234,7 @@ fn remaining_search_ends_when_it_has_had_its_time() {
 fn release_run_rejects_a_failed_turn_that_only_the_working_tree_lacks() {
     let gate = Gate::new("", "");
     gate.shell(r#"echo '{"failure": "seed 7"}' >.ci/searched.jsonl && echo '#!/bin/sh' >.ci/search"#, &[]);
-    gate.shell(&format!("{COMMIT} && : >.ci/searched.jsonl"), &[]);
+    gate.shell(&format!("{COMMIT} && : >.ci/searched.jsonl && git config color.ui always"), &[]);
     assert!(!gate.run(true, "searched").0);
     gate.shell(COMMIT, &[]);
     assert!(gate.run(true, "searched").0);
