@@ -74,8 +74,9 @@ impl ClassicGroup {
     /// until the member rejoins, and a successor would have no reason to do that.
     fn has_partitions_to_revoke(&self, member: &ClassicGroupMember) -> bool {
         let Ok(subscription) = Subscription::decode(member.metadata(self.protocol.as_deref())) else { return false };
-        let Ok(assignment) = Assignment::decode(&member.assignment) else { return false };
-        let assigned: HashSet<_> = assignment.partitions.iter().collect();
+        // A member that the leader has omitted has no bytes to decode, and must revoke everything.
+        let assignment = Assignment::decode(&member.assignment);
+        let assigned: HashSet<_> = assignment.iter().flat_map(|assignment| &assignment.partitions).collect();
         subscription.owned_partitions.iter().any(|partition| !assigned.contains(partition))
     }
 

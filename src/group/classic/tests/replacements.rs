@@ -130,13 +130,15 @@ fn static_member_rejoin_rebalances_if_its_predecessor_had_partitions_to_revoke()
         let protocol = Protocol { name: "cooperative-sticky".to_owned(), metadata: subscription.encode().unwrap() };
         JoinGroup { protocols: vec![protocol], ..request }
     };
-    for (assigned, expected) in [(1, PreparingRebalance), (2, Stable), (3, Stable)] {
+    for (assigned, expected) in [(0, PreparingRebalance), (1, PreparingRebalance), (2, Stable), (3, Stable)] {
         let mut group = TestGroup::new();
         group.join(owning(0, static_member("i", "a")));
         group.join(owning(2, static_member("j", "b")));
         group.advance_time(2 * DELAY);
         let assignment = Assignment { partitions: partitions(assigned), user_data: None }.encode().unwrap();
-        group.sync(SyncGroup { assignments: vec![("b".to_owned(), assignment)], ..sync_request(&group.identity("a")) });
+        // A leader may omit a member to which it assigns nothing.
+        let assignments = Vec::from_iter((0 < assigned).then(|| ("b".to_owned(), assignment)));
+        group.sync(SyncGroup { assignments, ..sync_request(&group.identity("a")) });
         assert_eq!(group.state(), Stable);
         group.join(owning(0, static_member("j", "c")));
         assert_eq!(group.state(), expected, "with {assigned} assigned partitions");
