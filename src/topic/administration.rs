@@ -383,9 +383,7 @@ fn sync_all_jobs(queue: &Topic) -> Result<()> {
     let config = Arc::new(queue.config().clone().durability(Durability::Fsync));
     for partition in &queue.partitions {
         partition.alter_config(&config);
-        if let Ok(log) = partition.log() {
-            partition.sync_to_under_lock(log.log_end())?;
-        }
+        partition.sync_to_under_lock(partition.log()?.log_end())?;
     }
     Ok(())
 }

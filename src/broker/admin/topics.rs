@@ -59,8 +59,10 @@ impl Broker {
     /// `index.interval.bytes` and a larger `segment.bytes` take effect with the next segment.
     ///
     /// After a change to `durability=fsync`, existing records are synced in the background. Consumers see new records only after
-    /// their sync. Records that were visible stay visible. For a queue, the call itself syncs the existing jobs, and fails if that does.
-    /// After an error, the queue can sync each job until the broker is reopened.
+    /// their sync. Records that were visible stay visible.
+    ///
+    /// For a queue, the call itself syncs the jobs in this topic. It fails if that does, or if a partition is unavailable, and the queue
+    /// can then sync each job until the broker is reopened. The topics of high and low priority follow at their next push.
     ///
     /// If you lower `max.message.bytes`, a producer splits an open batch that exceeds the new limit. A record that is too large
     /// by itself fails.

@@ -470,13 +470,29 @@ fn lost_job_stays_unknown_if_only_the_topic_of_its_priority_is_unsynced() {
     assert_eq!([w.status(lost), w.status(next)], [JobStatus::Unknown, DONE]);
 }
 
+/// The open that loads the partition must still record where a power cut has ended it.
+#[test]
+fn queue_with_an_unavailable_partition_cannot_change_to_fsync() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    w.push("job");
+    let (data, (disk, _dir)) = (w.data(), w.stop(Restart::Kill));
+    disk.make_unreadable(data.join("q-0")).unwrap();
+    let broker = disk.open_broker(&data, broker_config()).unwrap();
+    let config = || broker.topic("q").unwrap().config().clone();
+    let error = broker.alter_topic("q", config().durability(Durability::Fsync)).unwrap_err();
+    assert!(error.to_string().contains("q-0"), "{error}");
+    assert_eq!(config().get_durability(), Durability::Os);
+}
+
 #[test]
 fn open_records_a_crash_with_the_reserve_of_a_full_disk() {
     let w = World::with(QueueConfig::new().durability(Durability::Os));
     w.push("job");
     let (disk, dir) = w.stop(Restart::Kill);
     disk.switch_off_cache_identity(); // so that the open cannot rule out a power cut
-    disk.set_capacity(Some(disk.used_bytes()));
+    // Other programs take the first three quarters of the space that the reserve releases.
+    let reserve = std::fs::metadata(dir.path().join("data/thalweg.reserve")).unwrap().len();
+    disk.set_capacity(Some(disk.used_bytes() - reserve / 4 * 3));
     let w = World::open(disk, dir);
     assert!(w.data().join("thalweg.restores").exists());
     assert_eq!(w.run_all(), ["job"]);
