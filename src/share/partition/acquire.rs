@@ -528,6 +528,8 @@ impl SharePartition {
         }
         let (may_deliver, until) =
             self.group.context.poison_record_isolation.pause_other_groups(&self.group, exemptions, self.now());
+        let is_queue_waiting = || !may_deliver && self.queue.is_some();
+        crate::sync::count_rare_path("a queue's suspect waits for other groups", is_queue_waiting);
         let mut state = self.state.lock();
         state.other_groups_paused_until = Some(until);
         self.schedule_timer(&state);

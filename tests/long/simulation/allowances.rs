@@ -68,7 +68,7 @@ allowances! {
     LateJobAfterDisturbance,
     /// A job is late, because a conflict over its key or its schedule has deferred it.
     DeferredJob,
-    /// A job waits while a record of another group, which two crashes have interrupted, runs alone.
+    /// A job waits while a record that two crashes have interrupted waits for the other groups, or runs alone in one of them.
     PauseForSuspect,
     /// One more job starts than the rate limit allows, for each power cut or restore that may have lost earlier starts.
     ExtraStartAfterLoss,

@@ -100,11 +100,14 @@ impl Jobs {
         }
     }
 
-    /// Returns whether a suspect of another group has paused the queue after `last_start`, and may have done so until `since`.
+    /// Returns whether a suspect has held up the queue after `last_start`, and may have done so until `since`. The queue's own suspect
+    /// does that only while the other groups finish.
     fn may_await_suspect(&self, last_start: Moment, since: Moment) -> bool {
         let time_max = SUSPECT_PAUSE_TIME * (1 << self.environment.plan.endings.len().saturating_sub(2));
-        last_reached("another group's suspect pauses a queue")
-            .is_some_and(|at| last_start.time <= at && since.time < at + time_max)
+        let may_last =
+            |path, time| last_reached(path).is_some_and(|at| last_start.time <= at && since.time < at + time);
+        may_last("another group's suspect pauses a queue", time_max)
+            || may_last("a queue's suspect waits for other groups", time_max / 2)
     }
 
     /// Returns whether a conflict over its key or its schedule can defer a job by [`DEFERRAL_TIME`].
