@@ -61,6 +61,9 @@ impl Partition {
         self: &Arc<Self>,
         batches: &Arc<B>,
     ) -> PromptSync {
+        if self.log.is_err() {
+            return PromptSync::MayBeLate; // the batch's waiters would be notified after a sync that never starts
+        }
         self.flush_state.queue_batches(Arc::<B>::downgrade(batches));
         self.queue_prompt_sync()
     }

@@ -290,3 +290,22 @@ fn waiter_counts_for_all_its_partitions_although_their_writes_take_long() {
         assert_eq!(fixture.flush_count(), flushes);
     });
 }
+
+/// Such a partition has no sync, after which the flush thread would report the batch's failure.
+#[test]
+fn record_for_an_unavailable_partition_fails_although_its_sender_does_not_wait() {
+    in_virtual_time(|| {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let open = || disk.open_broker_with_socket(dir.path(), BrokerConfig::new()).unwrap();
+        open().create_topic("t", 1, TopicConfig::new().durability(Durability::Fsync)).unwrap();
+        disk.make_unreadable(dir.path().join("t-0")).unwrap();
+        let broker = open();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        let (results, received) = std::sync::mpsc::channel();
+        thread::sleep(MS); // while the flush thread is not idle, the linger timer also visits the batch
+        producer.send(record()).unwrap().on_complete(move |result| results.send(result).unwrap());
+        thread::sleep(10 * MS);
+        let error = received.try_recv().expect("the callback has not run").unwrap_err();
+        assert!(error.to_string().contains("t-0"), "{error}");
+    });
+}
