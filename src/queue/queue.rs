@@ -329,7 +329,8 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// The errors of [`queue`](Broker::queue) and [`alter_topic`](Broker::alter_topic).
+    /// The errors of [`queue`](Broker::queue) and [`alter_topic`](Broker::alter_topic). Each priority has a topic of its own, so
+    /// some of them may already have the new settings after an error.
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
         self.open_queue(name, Some(config))
     }
