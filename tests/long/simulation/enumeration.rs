@@ -38,14 +38,17 @@ const CONTROL_RUNS_MAX: usize = 200;
 
 /// The runs that have last noticed the omission of these syncs. A control begins there, and only takes longer if its run is outdated.
 const LATE_CONTROL_RUNS: &[(SyncPoint, usize)] = &[
-    (SyncPoint::CheckpointInPlace, 57),
+    (SyncPoint::CheckpointInPlace, 34),
     (SyncPoint::FollowedSegment, 49),
     (SyncPoint::PartitionName, 67),
     (SyncPoint::RecoveredCopy, 146),
     (SyncPoint::RecoveredSegment, 21),
-    (SyncPoint::ReplayedSegmentName, 9),
-    (SyncPoint::SegmentName, 18),
+    (SyncPoint::ReplayedSegmentName, 38),
+    (SyncPoint::SegmentName, 20),
 ];
+
+/// Most histories reach these syncs, but their omission does harm only with this feature.
+const CONTROL_FEATURES: &[(SyncPoint, Feature)] = &[(SyncPoint::CheckpointInPlace, FullDisk)];
 
 /// The syncs whose omission the simulation does not notice, by the file of the test that omits them instead. Most protect against
 /// what no history does, such as a later import, a reboot or corruption. Others are repeated by a sync that usually follows at once.
@@ -170,7 +173,10 @@ fn interrupted_syncs_keep_all_promises() {
 /// Returns the number of a run and its failure, from the histories that reach `point`, if they omit that sync.
 fn find_failure_without(point: SyncPoint) -> Option<(usize, String)> {
     let known = histories().iter().filter(|(site, _)| site.sync_point() == Some(point)).flat_map(|(_, seeds)| seeds);
-    let known = Vec::from_iter(known.map(|(seed, _)| *seed));
+    let feature = CONTROL_FEATURES.iter().find(|(other, _)| *other == point).map(|(_, feature)| feature);
+    let has_feature = |seed: &u64| feature.is_none_or(|feature| scenario(*seed).focus.contains(feature));
+    let known = Vec::from_iter(known.map(|(seed, _)| *seed).filter(has_feature));
+    assert!(!known.is_empty(), "no suitable history reaches {point}");
     let first = LATE_CONTROL_RUNS.iter().find(|(late, _)| *late == point).map_or(0, |(_, run)| run - 1);
     (first..CONTROL_RUNS_MAX).chain(0..first).find_map(|number| {
         // After the known seeds come others with the same focus.
