@@ -2,7 +2,8 @@
 //! topics change, the disk fails, the process is killed, and power is lost. [`world`] lists the invariants that are
 //! checked after each step.
 //!
-//! It stays beside the simulation, whose consumers neither subscribe by pattern nor lose a topic that they have subscribed to.
+//! It stays beside the simulation, whose consumers never pause, change their subscription, read several topics, or alternate between
+//! a subscription and an assignment. `simulation/planted.toml` has two faults that this module finds instead.
 //!
 //! `THALWEG_TEST_SEED` is the seed of the first storm, and a failure prints its own seed.
 //! A failure is reported with the shortest reproducing list of steps that shrinking found.

@@ -133,3 +133,9 @@ fn offset_of_an_assigned_partition_outlasts_its_retention() {
     let expiry = [StormStep::AdvanceTime(31), StormStep::AdvanceTime(31), StormStep::Expire];
     run(&[&assigned[..], &expiry, &[StormStep::Close(0)], &expiry].concat()).unwrap();
 }
+
+#[test]
+fn resumed_partition_delivers_the_records_that_arrived_during_its_pause() {
+    let joined = [StormStep::Join(0, ConsumerSpec::default()), StormStep::Converge];
+    run(&[&joined[..], &[StormStep::Pause(0), StormStep::Send(0, 5), StormStep::Converge]].concat()).unwrap();
+}

@@ -37,6 +37,7 @@ features! {
     FAULTS: Closes Kills PowerCuts Restores IoErrors TransientErrors FullDisk SlowSyncs UnevenSyncs ClockJumps UnavailablePartitions
         Replica LostMachines StoreFaults SlowLink StalledRequests Takeovers Repairs LinkedCopies;
     WITH_RETENTION_GROUPS: UnsyncedOffsets;
+    WITH_DELETED_TOPICS: PatternConsumers;
 }
 
 /// The ways in which a process can end.
@@ -152,6 +153,12 @@ fn choose_features(scenario: &Scenario, has_logs: bool, has_jobs: bool, has_shor
         features.extend(WITH_RETENTION_GROUPS);
         // The models of these require durable commits.
         features.retain(|it| ![Groups, Transactions, Pipeline, ScheduledRecords, Auditor].contains(it));
+    }
+    // The model of missed records expects that no group reads what a spool or a full store loses.
+    let has_untracked_misses = features.contains(&Spool) || features.contains(&StoreLimit);
+    let can_lose_subscription = features.contains(&Groups) && features.contains(&DeletedTopics);
+    if scenario.focus.is_empty() && can_lose_subscription && !has_untracked_misses {
+        features.extend(WITH_DELETED_TOPICS);
     }
     if features.contains(&LostMachines) {
         features.insert(Replica);

@@ -9,6 +9,7 @@ mod inspector;
 pub(crate) mod jobs;
 mod offset_expiry;
 mod operator;
+mod patterns;
 mod pipeline;
 mod polls;
 mod producers;
@@ -112,6 +113,7 @@ impl<'a> Actors<'a> {
             self.process.models().jobs.on_full_store(self.process.now());
         }
         spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
+        spawn("matcher", 2, plan.has(Feature::PatternConsumers), Self::consume_by_pattern);
         spawn("copier", 2, plan.has(Feature::Pipeline), Self::copy_records);
         spawn("sharer", 2, plan.has(Feature::ShareConsumers), Self::share);
         spawn("worker", 2, has_queue, Self::work);
@@ -195,6 +197,7 @@ impl<'a> Actors<'a> {
             self.check_transaction_timeout();
             self.audit_logs();
             self.settle_group();
+            self.settle_pattern();
             self.settle_shares();
             self.settle_copies();
             self.settle_buffers();

@@ -172,7 +172,7 @@ impl Actors<'_> {
         Some(())
     }
 
-    fn recreate_topic(&self) -> Option<()> {
+    pub(super) fn recreate_topic(&self) -> Option<()> {
         let (process, start) = (self.process, self.process.now());
         let may_be_missing = process.models().logs.topics.may_lack(CHANGING, start);
         process.models().logs.begin_topic_deletion(start);

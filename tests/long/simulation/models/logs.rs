@@ -387,7 +387,7 @@ impl Logs {
     }
 
     /// Checks that the log may have each record of `read`.
-    fn check_content(&self, read: &Read) {
+    pub(crate) fn check_content(&self, read: &Read) {
         assert!(read.records.is_sorted_by(|a, b| a.offset < b.offset), "D6: offsets are out of order: {read:?}");
         let batch_bytes_max =
             self.topics.settings_since(read.place.0, Moment::default()).map(|it| it.batch_bytes_max());
