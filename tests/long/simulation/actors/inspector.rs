@@ -67,7 +67,8 @@ impl Actors<'_> {
             }
             if round % 8 == 4 {
                 let missed = self.broker.stats().missed_records;
-                check_misses_are_possible(&process.plan, process.faults(), process.start, &missed);
+                let is_first_process = process.models().is_first_process();
+                check_misses_are_possible(&process.plan, process.faults(), is_first_process, &missed);
                 self.inspect_queue_space();
             }
             if round % 32 == 12 {

@@ -66,7 +66,7 @@ impl Actors<'_> {
         let is_expected = |error: &Error| match error.kind() {
             // The group keeps a member that could not leave for a session.
             ErrorKind::GroupMaxSizeReached { .. } => {
-                let is_first_process = process.start.time.is_zero();
+                let is_first_process = process.models().is_first_process();
                 let may_have_stale_member = !is_first_process || process.is_disturbed(Need::Offsets, process.start);
                 process.plan.group_size_max == 2 && may_have_stale_member
             }

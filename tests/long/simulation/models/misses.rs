@@ -9,7 +9,6 @@ use super::faults::Faults;
 use super::logs::Logs;
 use super::topics::{CHANGING, STABLE, TOPICS};
 use crate::actors::jobs::QUEUE;
-use crate::history::Moment;
 use crate::plan::{Feature, Plan};
 
 /// The group that has an offset in the first partition of the second topic.
@@ -90,8 +89,12 @@ pub(crate) fn check_reported_misses(
 }
 
 /// Checks that the run has a reader and a cause for each report. Healthy queues and the engine's own groups have none.
-pub(crate) fn check_misses_are_possible(plan: &Plan, faults: &Faults, process_start: Moment, missed: &[MissedRecords]) {
-    let is_first_process = process_start.time.is_zero();
+pub(crate) fn check_misses_are_possible(
+    plan: &Plan,
+    faults: &Faults,
+    is_first_process: bool,
+    missed: &[MissedRecords],
+) {
     for missed in missed {
         let is_of_queue = missed.topic.rsplit('.').next() == Some(QUEUE) && !missed.topic.starts_with("dlq.");
         let is_possible = match missed.cause {

@@ -98,6 +98,7 @@ pub(crate) struct Models {
     pub(crate) jobs: jobs::Jobs,
     pub(crate) replica: replica::Replica,
     pub(crate) buffers: [buffers::Buffer; 2],
+    is_first_process: bool,
 }
 
 impl Models {
@@ -112,7 +113,12 @@ impl Models {
             jobs: jobs::Jobs::new(environment),
             replica: replica::Replica::new(environment),
             buffers: [buffers::RELEASED, buffers::AWAITED].map(|buffer| buffers::Buffer::new(environment, buffer)),
+            is_first_process: true,
         }
+    }
+
+    pub(crate) fn is_first_process(&self) -> bool {
+        self.is_first_process
     }
 
     /// Records that `call` has appended a record, and has waited until it was visible.
@@ -128,6 +134,7 @@ impl Models {
     }
 
     pub(crate) fn restart(&mut self, restart: &Restart) {
+        self.is_first_process = false;
         self.logs.restart(restart);
         self.fetches = fetches::Fetches::default();
         self.space.restart(restart);
