@@ -109,7 +109,7 @@ web_assets() {
     "$tools/node_modules/.bin/biome" lint --error-on-warnings --skip style/noDescendingSpecificity --skip complexity/noImportantStyles "$assets"
 }
 
-# Each fault that the step `controls` plants must still match the code.
+# Each fault that the step `controls` plants must still match the code, and have a stored seed or a focused test.
 planted_faults() {
     has_python || return 0
     python3 tests/long/simulation/controls --check

@@ -197,6 +197,16 @@ fn search_does_not_count_the_time_that_a_turn_waits() {
 }
 
 #[test]
+fn search_prints_and_records_the_skips_of_a_turn() {
+    let Some(gate) = gate_with_ledger(&[]) else { return };
+    let script = "echo test a ... skipped: no root; echo skipped the ring; echo test result: ok. 1";
+    let printed = search_with_program(&gate, script, &["--seed=7", "0.001", "connected"]);
+    assert!(printed.contains("connected 0..500: passed\n  skipped: no root\n  skipped: the ring"), "{printed}");
+    let ledger = fs::read_to_string(gate.0.path().join(".ci/searched.jsonl")).unwrap();
+    assert!(ledger.contains("no root"), "{ledger}");
+}
+
+#[test]
 fn search_names_a_ledger_that_it_cannot_read() {
     let Some(gate) = gate_with_ledger(&[]) else { return };
     gate.shell("rm .ci/searched.jsonl && mkdir .ci/searched.jsonl", &[]);
