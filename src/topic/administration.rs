@@ -162,7 +162,8 @@ impl Topics {
         let previous = self.get(name)?;
         let Some(config) = change(previous.config())? else { return Ok(previous) };
         check_settings(&config)?;
-        if config.get_retention_share_hold() && config.get_durability() == Durability::Fsync {
+        let is_queue = previous.config().get_retention_share_hold() || config.get_retention_share_hold();
+        if is_queue && config.get_durability() == Durability::Fsync {
             sync_all_jobs(&previous)?;
         }
         let topic = Arc::new(previous.with_config(Arc::new(config)));
@@ -381,7 +382,7 @@ fn sync_all_jobs(queue: &Topic) -> Result<()> {
         return Ok(());
     }
     let config = Arc::new(queue.config().clone().durability(Durability::Fsync));
-    for partition in &queue.partitions {
+    for partition in queue.loaded_partitions()? {
         partition.alter_config(&config);
         partition.sync_to_under_lock(partition.log()?.log_end())?;
     }

@@ -439,18 +439,23 @@ fn lost_job_stays_unknown_if_the_open_cannot_record_the_crash() {
 /// Defends D27. An open records a power cut only for the queues whose topic files say that they do not sync each job.
 #[test]
 fn jobs_are_durable_before_their_queue_changes_to_fsync() {
-    let w = World::with(QueueConfig::new().durability(Durability::Os));
-    let (id, start) = (w.push("job"), w.disk.operations());
-    w.broker.alter_topic("q", w.broker.topic("q").unwrap().config().clone().durability(Durability::Fsync)).unwrap();
-    let mut changed = 0;
-    for at in start..=w.disk.operations() {
-        let w = w.after_cut(at, Survival::Nothing, SECOND);
-        if w.broker.topic("q").unwrap().config().get_durability() == Durability::Fsync {
-            assert_eq!(w.status(id), JobStatus::Waiting, "after {at} operations");
-            changed += 1;
+    for keeps_other_settings in [true, false] {
+        let w = World::with(QueueConfig::new().durability(Durability::Os));
+        let (id, start) = (w.push("job"), w.disk.operations());
+        // New settings lack `retention.share.hold`, until the queue is opened again.
+        let config =
+            if keeps_other_settings { w.broker.topic("q").unwrap().config().clone() } else { TopicConfig::new() };
+        w.broker.alter_topic("q", config.durability(Durability::Fsync)).unwrap();
+        let mut changed = 0;
+        for at in start..=w.disk.operations() {
+            let w = w.after_cut(at, Survival::Nothing, SECOND);
+            if w.broker.topic("q").unwrap().config().get_durability() == Durability::Fsync {
+                assert_eq!(w.status(id), JobStatus::Waiting, "after {at} operations; {keeps_other_settings}");
+                changed += 1;
+            }
         }
+        assert_ne!(changed, 0);
     }
-    assert_ne!(changed, 0);
 }
 
 /// Defends D27. `alter_topic` leaves the topics of the other priorities as they are.

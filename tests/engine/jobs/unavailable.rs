@@ -153,6 +153,24 @@ fn every_answer_is_right_or_an_error_and_each_job_runs_once() {
     }
 }
 
+/// The open that loads the partition must still record where a power cut has ended it.
+#[test]
+fn queue_with_a_damaged_partition_cannot_change_to_fsync() {
+    let w = World::with(QueueConfig::new().topic(TopicConfig::new().segment_bytes(1 << 20)).durability(Durability::Os));
+    for _ in 0..3 {
+        w.push(&"x".repeat(600_000)); // each job has its own segment
+    }
+    let dir = Directory::of(w);
+    fs::remove_file(dir.data().join("q-0").join(SEGMENT)).unwrap();
+    dir.with_broker(SECOND, |broker, _| {
+        let report = broker.recovery();
+        assert!(report.failed.is_empty() && report.partitions.iter().any(|it| it.damage.is_some()), "{report:?}");
+        let config = || broker.topic("q").unwrap().config().clone();
+        assert_fails_with(broker.alter_topic("q", config().durability(Durability::Fsync)), "q-0");
+        assert_eq!(config().get_durability(), Durability::Os);
+    });
+}
+
 #[test]
 fn unavailable_slot_fails_only_the_calls_that_depend_on_it() {
     let w = World::new();
