@@ -199,9 +199,9 @@ fn search_does_not_count_the_time_that_a_turn_waits() {
 #[test]
 fn search_prints_and_records_the_skips_of_a_turn() {
     let Some(gate) = gate_with_ledger(&[]) else { return };
-    let script = "echo test a ... skipped: no root; echo skipped the ring; echo test result: ok. 1";
+    let script = "echo test a ... skipped: no root; echo skipped the ring; echo test b ... ignored, too slow; echo test result: ok. 1";
     let printed = search_with_program(&gate, script, &["--seed=7", "0.001", "connected"]);
-    assert!(printed.contains("connected 0..500: passed\n  skipped: no root\n  skipped: the ring"), "{printed}");
+    assert!(printed.contains("passed\n  skipped: no root\n  skipped: the ring\n  skipped: too slow"), "{printed}");
     let ledger = fs::read_to_string(gate.0.path().join(".ci/searched.jsonl")).unwrap();
     assert!(ledger.contains("no root"), "{ledger}");
 }
